@@ -267,7 +267,7 @@ func (f *filesystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fu
 			}
 			n.cached.NoteSize(a.Size) // the kernel always accepts the size in this reply
 			if truncates {
-				n.cached.Size.Accepted(a.Size)
+				n.cached.AcceptSize(a.Size)
 			}
 			n.cached.Owner.Accepted(a.UID, a.GID)
 			return nil

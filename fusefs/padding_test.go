@@ -141,3 +141,33 @@ func TestModeArrivesWithRemoteWrite(t *testing.T) {
 		}
 	}
 }
+
+// The kernel gets a new mode after an append whose size it is not known to have, with and without root.
+func TestModeArrivesAfterAppend(t *testing.T) {
+	for _, byName := range []bool{false, true} {
+		m := mount(t)
+		if byName {
+			m.f.cache.Probe().RevalidateByName()
+		}
+		m.sh(t, "printf old >f")
+		f := m.openFile(t, "f", os.O_RDWR)
+		log := m.openFile(t, "f", os.O_WRONLY|os.O_APPEND)
+		ino := ids.Ino(cachedIno(t, f))
+		for i, mode := range []uint32{0o400, 0o440, 0o444, 0o404} {
+			_, err := log.WriteString("line")
+			must(t, err)
+			if i%2 == 1 {
+				must(t, f.Truncate(1))
+			}
+			m.store.MustFrom(vfstest.Other, ids.Namespace,
+				namespace.SetAttr{Ino: ino, Valid: namespace.AttrMode, Mode: mode}.Encode())
+			var st unix.Statx_t
+			for _, flags := range []int{unix.AT_STATX_FORCE_SYNC, unix.AT_STATX_DONT_SYNC} {
+				must(t, unix.Statx(int(f.Fd()), "", unix.AT_EMPTY_PATH|flags, unix.STATX_MODE, &st))
+			}
+			if uint32(st.Mode)&0o777 != mode {
+				t.Errorf("by name: %v; the kernel checks access against the mode %#o, want %#o", byName, st.Mode, mode)
+			}
+		}
+	}
+}

@@ -59,7 +59,7 @@ var kernelEdge = []mutant{
 	one("a read just before a pause gets zeros", "./fusefs TestOverstatedSizeBeforePause",
 		"fusefs/internal/kcache/short_read.go", "if !p.revalidator.running.Load() {", "if !p.revalidator.running.Load() {\n\t\tread.hasShrunk = false"),
 	one("a refused truncation can never be repeated", "./fusefs TestHiddenTruncation",
-		"fusefs/internal/kcache/size_revalidator.go", "r.n.Size.Accepted(a.Size)", ""),
+		"fusefs/internal/kcache/size_revalidator.go", "r.n.AcceptSize(a.Size)", ""),
 	one("the pieces of a write overtake each other", "./fusefs TestPiecesKeepTheirOrder", "fusefs/pieces.go",
 		"slices.Min(q.offsets) < p.From", "false"),
 	one("a piece follows one that has failed", "./fusefs TestPieceAfterFailure", "fusefs/pieces.go",

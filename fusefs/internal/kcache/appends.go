@@ -22,8 +22,8 @@ type eofState struct {
 	mappers   atomic.Int32 // number of handles that may back a writable mapping
 
 	// See mayZeroWrite.
-	cachedWriters atomic.Int32 // number of handles that write through the page cache
-	directEnd     atomic.Int64 // the size that the last direct write gives the kernel; 0 once the kernel has it
+	cachedWriters atomic.Int32          // number of handles that write through the page cache
+	directEnd     atomic.Pointer[int64] // the size that the last direct write gives the kernel, until it has
 
 	// The remaining fields keep programs from reading the padding of the last page; see padding.go.
 	everRead        atomic.Bool  // a READ has gone to the page cache
@@ -78,7 +78,7 @@ func (e *eofState) clampPageOut(off int64, length int) int {
 // dirty pages out, and clampPageOut discards their bytes after the old end.
 //
 // A program must not learn the new size in between, because clampPageOut would discard its stores
-// to the new range too. So a concurrent GETATTR waits in beforeAttrReply.
+// to the new range too. So a concurrent GETATTR waits in Cache.Attr.
 func (p *pageInvalidator) append(ctx context.Context, n *Inode, w *vfs.Write, submit func() error) error {
 	// Except in submit, the append may wait for the page of a held READ, which must then give way (short_read.go).
 	writing := &n.mutableFile().writing
@@ -123,19 +123,35 @@ func (p *pageInvalidator) append(ctx context.Context, n *Inode, w *vfs.Write, su
 // and possibly after waiting for the page. By then the next write(2) may have filled the page, and sends the zeros
 // (fuse_change_attributes in Linux's fs/fuse). No request tells that the writing thread has set the size, so the
 // mount asks the kernel.
+//
+// A mount without root would need a LOOKUP to ask, which could wait for this very request. It asks for a revalidation
+// instead, which takes the inode's lock, and so follows the write.
 func (p *pageInvalidator) mayZeroWrite(ctx context.Context, n *Inode, size int64) bool {
 	e := &n.file().eof
 	end := e.directEnd.Load()
-	if end == 0 || e.cachedWriters.Load() == 0 || !n.isReachable() {
+	if end == nil || e.cachedWriters.Load() == 0 || !n.isReachable() {
 		return false
 	}
 	state.WillWait(ctx)
-	cached, known := p.revalidator.kernelSize(ctx, n)
-	if known && cached >= end {
-		e.directEnd.CompareAndSwap(end, 0)
+	cached, known := p.revalidator.kernelSize(ctx, n, onlyByHandle)
+	switch {
+	case !known:
+		p.correctSize(n)
+		return true
+	case cached >= *end:
+		e.directEnd.CompareAndSwap(end, nil)
 		return false
 	}
-	return !known || cached != size
+	return cached != size
+}
+
+// AcceptSize is KernelSize.Accepted for the reply to a request that holds the inode's lock. No direct write that
+// extends the file is under way then.
+func (n *Inode) AcceptSize(size int64) {
+	n.Size.Accepted(size)
+	if e := &n.file().eof; e.directEnd.Load() != nil {
+		e.directEnd.Store(nil)
+	}
 }
 
 // protectDirectAppends lets only a revalidation change the kernel's size while the file is open for

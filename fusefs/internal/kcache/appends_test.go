@@ -25,6 +25,7 @@ func TestAppendSurvivesStalePageOut(t *testing.T) {
 		w := vfs.Write{Off: off, Data: []byte(text), Append: h == appender, PageOut: h == mapped}
 		must(t, k.Write(k.store.Caller(t, 0), h, w, false))
 	}
+	k.answerProbes("old new")
 	var order []string
 	asked := make(chan int64, 1)
 	k.extendSize = func(size int64) { order = append(order, fmt.Sprint("length ", size)) }
@@ -121,7 +122,7 @@ func TestAttrsAfterDirectWrite(t *testing.T) {
 		if isIgnored != c.isIgnored || isAsked != c.isIgnored {
 			t.Errorf("%+v: the reply is ignored: %v; a revalidation is due: %v", c, isIgnored, isAsked)
 		}
-		if c.kernelHas == "old+new" && n.file().eof.directEnd.Load() != 0 {
+		if c.kernelHas == "old+new" && n.file().eof.directEnd.Load() != nil {
 			t.Errorf("%+v: the next reply will ask the kernel again", c)
 		}
 	}

@@ -57,6 +57,9 @@ func (c *Cache) Attr(ctx *state.Caller, n *Inode, inode *namespace.Inode, purpos
 		c.pages.awaitReports(ctx, n, a.Size)
 		c.pages.noteInode(n, inode)
 	}
+	if n.file().eof.appending.Load() > 0 && n.invalidateMu.Lock(ctx) == nil { // see append
+		n.invalidateMu.Unlock()
+	}
 	isEarly := c.pages.mayZeroWrite(ctx, n, a.Size)
 	if isEarly && n.file().remote.inodeCtime.Load() != inode.Ctime {
 		c.pages.correctSize(n) // or else the kernel would ignore a new mode too
@@ -85,9 +88,6 @@ func (p *pageInvalidator) noteInode(n *Inode, inode *namespace.Inode) {
 
 // beforeAttrReply is called with the attributes that are about to be sent to the kernel.
 func (p *pageInvalidator) beforeAttrReply(ctx *state.Caller, n *Inode, a *vfs.Attr, reads bool) {
-	if n.file().eof.appending.Load() > 0 && n.invalidateMu.Lock(ctx) == nil { // see append
-		n.invalidateMu.Unlock()
-	}
 	p.protectDirectAppends(n, a.Size)
 	n.NoteSize(a.Size)
 	// This reply must not lower the kernel's size (see sizeRevalidator), nor raise the size while

@@ -120,7 +120,7 @@ func (c *Cache) Write(ctx *state.Caller, h *Handle, w vfs.Write, direct bool) (e
 	}
 	if end := w.Off + int64(len(w.Data)); !w.PageOut && (direct || h.Direct) {
 		if least, _ := n.Size.Get(); end > least || w.Append {
-			n.mutableFile().eof.directEnd.Store(end)
+			n.mutableFile().eof.directEnd.Store(new(end))
 		}
 	}
 	readable := n.file().readers.Load() > 0 && !w.PageOut

@@ -224,7 +224,7 @@ func (c *Cache) MayHaveSize(ctx context.Context, n *Inode, size int64) bool {
 		return true
 	}
 	state.WillWait(ctx)
-	present, known := c.pages.revalidator.kernelSize(ctx, n)
+	present, known := c.pages.revalidator.kernelSize(ctx, n, byHandleOrName)
 	return known && present == size
 }
 

@@ -80,7 +80,7 @@ func (p *pageInvalidator) onShortRead(ctx context.Context, n *Inode, read *short
 		return p.refuseShortRead(n, read, proc.SyscallOf(caller.Thread))
 	}
 	state.WillWait(ctx)
-	size, known := p.revalidator.kernelSize(ctx, n)
+	size, known := p.revalidator.kernelSize(ctx, n, byHandleOrName)
 	if !known && !n.isReachable() {
 		if !read.hasShrunk {
 			return false, nil
@@ -146,7 +146,7 @@ func (m *sizeRevalidator) awaitOtherSize(
 		stuck, _ := proc.IsBlocked(r.chowning.Load())
 		if !r.isLocked() {
 			stuck = stuck || r.hasInodeLock.Load() // an earlier invalidation may be waiting for the READ
-		} else if size, known := m.kernelSize(ctx, n); known && size != old {
+		} else if size, known := m.kernelSize(ctx, n, byHandleOrName); known && size != old {
 			return true
 		}
 		// A write that waits for no page may be slow, but is no deadlock.

@@ -58,6 +58,7 @@ type revalidation struct {
 	n         *Inode
 	inodeHeld bool          // the waiting program may hold the inode's lock
 	done      chan struct{} // closed when the revalidation has ended
+	way       openWay
 	// instead, if set, is another call that needs such a thread; see truncation.go. It gets a
 	// descriptor of the file. inodeLock is set if the call is that of lockInode.
 	instead   func(file int)
@@ -79,6 +80,14 @@ type revalidation struct {
 	// sent is the state in the latest reply, if there has been one.
 	sent *contents.Attr
 }
+
+// An openWay says how a revalidation may open its file.
+type openWay int
+
+const (
+	byHandleOrName openWay = iota
+	onlyByHandle           // which sends no request about the file, and fails without root
+)
 
 const (
 	// starvedAfter is how long a revalidation waits for a free thread before the mount starts
@@ -210,7 +219,7 @@ func (m *sizeRevalidator) revalidate(ctx context.Context, r *revalidation) error
 
 // callKernel makes the system calls for r.
 func (m *sizeRevalidator) callKernel(ctx context.Context, r *revalidation) error {
-	file, err := m.open(r.n.Node, r.n.Generation.Load())
+	file, err := m.open(r.n.Node, r.n.Generation.Load(), r.way)
 	if err != nil {
 		return err
 	}
@@ -254,7 +263,7 @@ const inoHandle = 0x81
 // Both ways must use the node ID, not the inode number. After a crash the two can differ, and the
 // inode number then finds the kernel's inode from before the crash, on which every request fails; see
 // fusefs/orphan.go.
-func (m *sizeRevalidator) open(node uint64, generation uint32) (int, error) {
+func (m *sizeRevalidator) open(node uint64, generation uint32, way openWay) (int, error) {
 	path, err := (*m.openRoot.Load())()
 	if err != nil {
 		return -1, err
@@ -266,6 +275,9 @@ func (m *sizeRevalidator) open(node uint64, generation uint32) (int, error) {
 			return file, err
 		}
 		m.byName.Store(true)
+	}
+	if way == onlyByHandle {
+		return -1, unix.EPERM
 	}
 	return unix.Openat(path, nodeName(node), unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 }
@@ -337,7 +349,7 @@ func (c *Cache) revalidatedAttr(ctx *state.Caller, r *revalidation, inode *names
 	}
 	r.n.NoteSize(a.Size)
 	if r.hasInodeLock.Load() {
-		r.n.Size.Accepted(a.Size)
+		r.n.AcceptSize(a.Size)
 	} else if r.inodeHeld && first && mayHaveShrunk {
 		// The holder of the lock may be a write that has chosen its offset by the old size. Its reply would
 		// bring that size back, so a revalidation with the lock must follow.
@@ -357,7 +369,7 @@ func (c *Cache) attrForCall(ctx *state.Caller, r *revalidation, inode *namespace
 	a.Size = 0 // as the kernel will set it for O_TRUNC, even if another mount has written since
 	r.n.NoteSize(0)
 	if err == nil {
-		r.n.Size.Accepted(0)
+		r.n.AcceptSize(0)
 	}
 	return a, err
 }

@@ -113,7 +113,7 @@ func (p *pageInvalidator) awaitTruncation(
 	if deadline.IsZero() {
 		*deadline = time.Now().Add(revalidateTimeout)
 	}
-	size, known := p.revalidator.kernelSize(ctx, n)
+	size, known := p.revalidator.kernelSize(ctx, n, byHandleOrName)
 	switch {
 	case !known:
 		return p.awaitTruncatingThread(n, begun, *deadline), nil
@@ -145,9 +145,9 @@ func (p *pageInvalidator) awaitTruncatingThread(n *Inode, begun uint64, deadline
 }
 
 // kernelSize returns the size that the kernel has cached for a file.
-func (m *sizeRevalidator) kernelSize(ctx context.Context, n *Inode) (_ int64, known bool) {
+func (m *sizeRevalidator) kernelSize(ctx context.Context, n *Inode, way openWay) (_ int64, known bool) {
 	size := make(chan int64, 1)
-	r := &revalidation{n: n, done: make(chan struct{}), instead: func(file int) {
+	r := &revalidation{n: n, done: make(chan struct{}), way: way, instead: func(file int) {
 		var st unix.Statx_t
 		if unix.Statx(file, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_SIZE, &st) == nil {
 			size <- int64(st.Size)
