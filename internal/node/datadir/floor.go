@@ -56,9 +56,9 @@ func (f *FloorFile) Save(t hlc.Timestamp) error {
 	}
 	switch {
 	case errors.Is(err, unix.ENOSPC), errors.Is(err, unix.EDQUOT):
-		return errs.Wrap(errs.NoSpace, err, "write the floor")
+		return errs.Wrap(errs.NoSpace, err, "write the floor to %s", f.file.Name())
 	case err != nil:
-		return errs.Wrap(errs.IO, err, "write the floor")
+		return errs.Wrap(errs.IO, err, "write the floor to %s", f.file.Name())
 	}
 	return nil
 }

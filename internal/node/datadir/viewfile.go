@@ -146,7 +146,7 @@ func (f *ViewFile) Save(v views.PersistentState) error {
 		}
 	}
 	if err := unix.Fdatasync(int(f.file.Fd())); err != nil {
-		return errs.Wrap(errs.IO, err, "persist the view state")
+		return errs.Wrap(errs.IO, err, "persist the view state in %s", f.file.Name())
 	}
 	return nil
 }
