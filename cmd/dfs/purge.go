@@ -163,7 +163,8 @@ type siblingReport struct {
 	Path     string `json:"path"`
 	Kind     string `json:"kind"`
 	Exists   bool   `json:"exists"`
-	Included bool   `json:"included"` // in the purge
+	Included bool   `json:"included"`         // in the purge
+	Spared   int    `json:"spared,omitempty"` // files that may have been at that path
 }
 
 // auditReport is an element of the output of dfs purge --list --json.
@@ -199,7 +200,7 @@ func newPurgeReport(t mountcall.Target, r mountcall.PurgeReply) purgeReport {
 	report.setStrays(t.Mount, r)
 	for _, s := range r.Siblings {
 		path := mountedPath(t.Mount, r.Dir, s.Path)
-		report.Siblings = append(report.Siblings, siblingReport{path, s.Kind, s.Exists, s.Included})
+		report.Siblings = append(report.Siblings, siblingReport{path, s.Kind, s.Exists, s.Included, s.Spared})
 	}
 	for _, s := range r.Shared {
 		path := mountedPath(t.Mount, r.Dir, s.Path)
@@ -225,13 +226,21 @@ func (r *purgeReport) setStrays(m mountcall.Mount, reply mountcall.PurgeReply) {
 	}
 }
 
-func (r purgeReport) includedSiblings(m mountcall.Mount) (all []mountcall.Target) {
-	for _, s := range r.Siblings {
-		if path, err := filepath.Rel(m.Dir, s.Path); s.Included && err == nil {
-			all = append(all, mountcall.Target{Mount: m, Path: path})
+// purgeSiblings purges the included siblings, and updates what each has spared. It returns the first doubt.
+func (r *purgeReport) purgeSiblings(ctx context.Context, m mountcall.Mount) (doubt string, _ error) {
+	for i, s := range r.Siblings {
+		path, err := filepath.Rel(m.Dir, s.Path)
+		if !s.Included || err != nil {
+			continue
 		}
+		_, done, err := history.Purge(ctx, mountcall.Target{Mount: m, Path: path}, true, func() {})
+		if err != nil {
+			return "", err
+		}
+		r.Siblings[i].Spared = done.Spared()
+		doubt = cmp.Or(doubt, done.Doubt)
 	}
-	return all
+	return doubt, nil
 }
 
 func newAuditReport(m mountcall.Mount, dir string, r mountcall.PurgeRecord) auditReport {
@@ -275,7 +284,7 @@ func (e *env) purge(ctx context.Context, t mountcall.Target, flags purgeFlags) e
 		return cmp.Or(e.printPurgeJSON(report), report.checkComplete())
 	}
 	if spared := report.sparedList(); spared != planned {
-		e.print("%s", cmp.Or(spared, "no file has had to be spared after all\n"))
+		e.print("%s", cmp.Or(spared, "no file was spared after all\n"))
 	}
 	if !flags.dryRun {
 		e.print("%s", report.resultText())
@@ -283,10 +292,13 @@ func (e *env) purge(ctx context.Context, t mountcall.Target, flags purgeFlags) e
 	return report.checkComplete()
 }
 
-// checkComplete fails if the purge has left a file that may have been at the path.
+// checkComplete fails if the purge has left a file that may have been at the path, or at that of a sibling.
 func (r purgeReport) checkComplete() error {
-	if r.DryRun || r.OpenStrays+r.ShownStrays == 0 {
+	if r.DryRun {
 		return nil
+	}
+	if r.OpenStrays+r.ShownStrays == 0 {
+		return r.checkSiblings()
 	}
 	var advice []string
 	if r.OpenStrays > 0 {
@@ -301,6 +313,18 @@ func (r purgeReport) checkComplete() error {
 	return hint.Add(err, "%s", strings.Join(advice, "; "))
 }
 
+func (r purgeReport) checkSiblings() error {
+	i := slices.IndexFunc(r.Siblings, func(s siblingReport) bool { return s.Spared > 0 })
+	if i < 0 {
+		return nil
+	}
+	s := r.Siblings[i]
+	err := errs.New(errs.Busy, "the purge may be incomplete: it has spared %s that may have been at %s",
+		describe.Count(s.Spared, "file"), describe.Path(s.Path))
+	return hint.Add(err, "dfs purge --list shows each such sibling; to see what is spared: dfs purge --dry-run %s",
+		describe.Path(hint.Quote(s.Path)))
+}
+
 // runPurge carries out a plan, updates its strays, and waits until only absent nodes have yet to erase the data.
 func (e *env) runPurge(
 	ctx context.Context, t mountcall.Target, plan *purgeReport, flags purgeFlags,
@@ -309,10 +333,9 @@ func (e *env) runPurge(
 	deleted := int64(0)
 	defer bar.clear()
 	// Nodes erase in the order of the purges, so the record of the last one speaks for all.
-	for _, sibling := range plan.includedSiblings(t.Mount) {
-		if _, _, err := history.Purge(ctx, sibling, true, func() {}); err != nil {
-			return nil, errs.Wrap(errs.KindOf(err), err, "the purge is incomplete, and can be repeated")
-		}
+	doubt, err := plan.purgeSiblings(ctx, t.Mount)
+	if err != nil {
+		return nil, errs.Wrap(errs.KindOf(err), err, "the purge is incomplete, and can be repeated")
 	}
 	id, done, err := history.Purge(ctx, t, false, func() {
 		deleted++
@@ -321,6 +344,7 @@ func (e *env) runPurge(
 	if err != nil {
 		return nil, errs.Wrap(errs.KindOf(err), err, "the purge is incomplete, and can be repeated")
 	}
+	done.Doubt = cmp.Or(done.Doubt, doubt)
 	plan.setStrays(t.Mount, done)
 	for deadline := time.Now().Add(flags.wait); ; time.Sleep(purgePollPeriod) {
 		audit, err := history.Purges(ctx, t.Mount, id)
@@ -417,6 +441,8 @@ func (s sharedReport) effect() string {
 
 func (s siblingReport) effect() string {
 	switch {
+	case s.Spared > 0:
+		return "is purged, apart from " + describe.Count(s.Spared, "file") + " that may have been there"
 	case s.Included && s.Exists:
 		return "is deleted and erased"
 	case s.Included:

@@ -42,3 +42,16 @@ func TestPurgeMentionsBackup(t *testing.T) {
 		}
 	}
 }
+
+// A purge fails if it has spared a file that may have been at the path of a sibling.
+func TestPurgeReportsSparedSibling(t *testing.T) {
+	report := purgeReport{Siblings: []siblingReport{{Path: "/m/key~", Included: true}, {Path: "/m/key.bak", Included: true}}}
+	if err := report.checkComplete(); err != nil {
+		t.Errorf("nothing is spared, but: %v", err)
+	}
+	report.Siblings[1].Spared = 2
+	err := report.checkComplete()
+	if err == nil || !strings.Contains(err.Error(), "2 files that may have been at /m/key.bak") {
+		t.Errorf("got %v", err)
+	}
+}

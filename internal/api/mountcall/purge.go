@@ -27,6 +27,9 @@ type PurgeMode struct {
 	// Sibling limits the purge to the files that have had the path itself. dfs has chosen that path by its name
 	// alone, so a directory that has it, or gets it while the user reads the plan, must be left alone.
 	Sibling bool
+	// ReadsStrays says that the caller knows the fields of the reply that count spared files. Otherwise a purge that
+	// spares any ends with an error. Release 0.2.0 refuses the field with errs.Invalid.
+	ReadsStrays bool `cbor:",omitempty"`
 }
 
 // PurgeReply is the reply of Purge. Unlike in other calls, its paths are relative to the root of the
@@ -53,6 +56,9 @@ type PurgeReply struct {
 	Doubt string `cbor:",omitempty"`
 }
 
+// Spared returns the number of files that may have been at the path, and that the purge leaves.
+func (r PurgeReply) Spared() int { return r.OpenStrays + r.ShownStrays }
+
 // A Sibling is a path outside a purged one whose name suggests that a program has put a copy of a purged
 // file there. The purge leaves some of its contents readable, now or in history.
 type Sibling struct {
@@ -60,6 +66,7 @@ type Sibling struct {
 	Kind     string // for people, such as "vim swap file"
 	Exists   bool
 	Included bool // in the plan; see PurgeRequest.WithSiblings
+	Spared   int  `cbor:",omitempty"` // PurgeReply.Spared of its own purge, if it is Included
 }
 
 // A SharedPath is a path outside a purged one that has or had some of the same data.
@@ -120,7 +127,7 @@ type PurgeRecord struct {
 	Pending []ids.NodeID // the other nodes of the cluster
 	Absent  []ids.NodeID // those of Pending that are unreachable
 
-	// Spared is the sum of OpenStrays and ShownStrays in the reply of the purge. It is 0 before data format 37.
+	// Spared is PurgeReply.Spared of the purge. It is 0 before data format 37.
 	Spared uint64 `cbor:",omitempty"`
 	// Incomplete is true if release 0.2.0 has run the purge, and has overlooked bytes that only another purge of
 	// the path erases. It is not set in the reply to a request with an ID.

@@ -38,8 +38,13 @@ func Purge(
 	if err := deleteFiles(ctx, t, sibling, deleted); err != nil {
 		return 0, done, err
 	}
-	req := mountcall.PurgeRequest{Path: t.Path, ID: rand.Uint64() | 1, PurgeMode: mountcall.PurgeMode{Sibling: sibling}}
+	mode := mountcall.PurgeMode{Sibling: sibling, ReadsStrays: true}
+	req := mountcall.PurgeRequest{Path: t.Path, ID: rand.Uint64() | 1, PurgeMode: mode}
 	done, err = mountcall.Purge.Do(ctx, t.Mount, req)
+	if errs.KindOf(err) == errs.Invalid { // the mount may be of release 0.2.0
+		req.ReadsStrays = false
+		done, err = mountcall.Purge.Do(ctx, t.Mount, req)
+	}
 	return req.ID, done, err
 }
 

@@ -1,6 +1,7 @@
 package command
 
 import (
+	"cmp"
 	"context"
 	"path"
 	"slices"
@@ -64,6 +65,8 @@ func completePlan(
 		}
 		included[sibling.Path] = true
 		plan.Siblings[i].Included = true
+		plan.Siblings[i].Spared = more.Spared()
+		plan.Doubt = cmp.Or(plan.Doubt, more.Doubt)
 		plan.Shared = append(plan.Shared, more.Shared...)
 		plan.Omitted += more.Omitted
 	}

@@ -225,6 +225,7 @@ func (p *plan) guessStays() (stays []stay) {
 		return nil
 	}
 	guess := newPlan(p.x, p.path)
+	guess.isSibling = p.isSibling
 	guess.lost = p.lost
 	guess.guesses = true
 	guess.addTrees(guess.followPath())

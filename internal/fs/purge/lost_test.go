@@ -281,6 +281,13 @@ func TestPurgeOfLostEntries(t *testing.T) {
 		u.do(ids.Namespace, namespace.Reap{Inos: []ids.Ino{file}}, nil)
 		return file
 	}
+	edited := func(u *upgrade, d, e ids.Ino) ids.Ino { // leaves some data behind, and takes other data along
+		file := u.create(d, "s", namespace.Regular)
+		u.leak(file)
+		u.do(ids.ShardOf(file, 2), contents.Write{Ino: file}, []byte("another secret"))
+		u.move(d, "s", e, "f")
+		return file
+	}
 	saved := func(u *upgrade, d, _ ids.Ino) ids.Ino {
 		file := u.create(d, "temporary", namespace.Regular)
 		u.do(ids.ShardOf(file, 2), contents.Write{Ino: file}, []byte("text"))
@@ -323,10 +330,11 @@ func TestPurgeOfLostEntries(t *testing.T) {
 		want    string // what is purged of the file; what is spared, and its paths; whether there is a doubt
 	}{
 		{moved, "d", "part 0 [] false"},
-		{moved, "d/s", "part 0 [] false"},
+		{moved, "d/s", "part 0 [] true"},
+		{edited, "d/s", "part 0 [] true"},
 		{moved, "e/s", "none 0 [] false"},
 		{removed, "d", "all 0 [] false"},
-		{removed, "d/s", "part 0 [] false"},
+		{removed, "d/s", "part 0 [] true"},
 		{saved, "d/s", "none 0 [] true"},
 		{visitor, "d", "part 0 [] false"},
 		{visitor, "d/s", "none 1 [e/f] false"},
@@ -357,7 +365,7 @@ func TestPurgeOfLostEntries(t *testing.T) {
 			}
 			spared := retain.PurgeRecords(names)[0].Spared
 			got := fmt.Sprintf("%s %d %v %v", purged, spared, reply.LostNames, reply.Doubt != "")
-			if got != c.want || spared != uint64(reply.OpenStrays+reply.ShownStrays) {
+			if got != c.want || spared != uint64(reply.Spared()) {
 				t.Errorf("case %d: got %s, want %s; the reply is %+v", i, got, c.want, reply)
 			}
 			request.ReadsStrays = false // as from release 0.2.0
@@ -366,6 +374,44 @@ func TestPurgeOfLostEntries(t *testing.T) {
 			}
 		})
 	}
+}
+
+// PG1: the purge of a sibling takes a file whose entry is lost, and lists the copies of that file. The purge spares
+// the files in a directory that has had the sibling's name.
+func TestSiblingWithLostEntry(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		u := newUpgrade(t)
+		u.Router.UseFormat(dataformat.EndTimes)
+		d := u.create(root, "d", namespace.Directory)
+		below := u.create(u.create(d, "s.bak", namespace.Directory), "f", namespace.Regular)
+		u.leak(below)
+		u.move(d, "s.bak", root, "e")
+
+		file := u.create(d, "s.bak", namespace.Regular)
+		home := ids.ShardOf(file, 2)
+		var duplicate ids.Ino
+		for i := 0; duplicate == 0 || ids.ShardOf(duplicate, 2) != home; i++ {
+			duplicate = u.create(root, fmt.Sprint("copy", i), namespace.Regular)
+		}
+		u.do(home, contents.Write{Ino: file}, []byte("secret"))
+		u.do(home, contents.Clone{Src: file, Dst: duplicate, Len: 6}, nil)
+		u.do(ids.Namespace, namespace.Unlink{Parent: d, Name: "s.bak"}, nil)
+		u.do(ids.Namespace, namespace.Reap{Inos: []ids.Ino{file}}, nil)
+		u.discard(d)
+		u.create(d, "s.bak", namespace.Regular)
+
+		request := RunRequest{PurgeRequest: retain.PurgeRequest{ID: 1, Origin: 1, Path: "d/s.bak"}}
+		request.Sibling = true
+		reply, err := u.run(t.Context(), u.replica, request)
+		u.must(err)
+		rules := retain.RulesOf(u.replica.Index.At(ids.Namespace, hlc.Latest))
+		if !rules.Purged(file, hlc.Latest) || rules.Purged(below, 1) {
+			t.Errorf("purged: %v and %v, with %+v", rules.Purged(file, hlc.Latest), rules.Purged(below, 1), reply)
+		}
+		if len(reply.Shared) != 1 || reply.Shared[0].Relation != mountcall.Copy {
+			t.Errorf("the paths that share the data are %+v", reply.Shared)
+		}
+	})
 }
 
 // PG3: a purge deletes the rows that await Prune in a file of whose stay at the path history has no trace.

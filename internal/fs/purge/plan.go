@@ -24,6 +24,7 @@ type plan struct {
 	inside map[entryID]hlc.Timestamp // entries of those files, and until when each was within the path
 	walked map[ids.Ino]hlc.Timestamp // directories, and until when each was
 
+	isSibling bool                  // see mountcall.PurgeMode
 	snapshots func() *retain.Filter // loaded at the first call
 
 	// See lost.go.
@@ -37,7 +38,7 @@ type plan struct {
 	strays  map[ids.Ino]stray         // those that the purge takes
 	open    int                       // the number of strays that stay, because they may be open
 	shown   []ids.Ino                 // those that stay, because history shows them elsewhere
-	renamed []stay                    // those that have left nothing behind
+	renamed []stay                    // those that have a later name, which keeps what they have taken along
 }
 
 // names returns the newest state of the namespace.
@@ -74,6 +75,9 @@ func (p *plan) followPath() map[ids.Ino]hlc.Timestamp {
 
 // addTrees adds the files that have been below the directories from followPath (PG1).
 func (p *plan) addTrees(dirs map[ids.Ino]hlc.Timestamp) {
+	if p.isSibling {
+		return
+	}
 	for {
 		maps.DeleteFunc(dirs, func(dir ids.Ino, until hlc.Timestamp) bool { return until <= p.walked[dir] })
 		if len(dirs) == 0 {

@@ -111,13 +111,13 @@ func TestPlan(t *testing.T) {
 	for _, name := range []string{"%mnt%dir%key.swp", "#!mnt!dir!key#", "%mnt%dir%keys.swp", "key.bak"} {
 		create(root, name, namespace.Regular)
 	}
-	const siblings = "[{#!mnt!dir!key# editor's copy true false} {%mnt%dir%key.swp editor's copy true false} " +
-		"{backup/key.orig backup true false} {dir/.key.swp vim swap file false false} {dir/key~ backup true false}]"
+	const siblings = "[{#!mnt!dir!key# editor's copy true false 0} {%mnt%dir%key.swp editor's copy true false 0} " +
+		"{backup/key.orig backup true false 0} {dir/.key.swp vim swap file false false 0} {dir/key~ backup true false 0}]"
 	if got := fmt.Sprint(planOf(x, "dir/key").siblings("dir/key")); got != siblings {
 		t.Errorf("siblings: %s", got)
 	}
 	create(root, "key", namespace.Regular)
-	if got := fmt.Sprint(planOf(x, "key").siblings("key")); got != "[{key.bak backup true false}]" {
+	if got := fmt.Sprint(planOf(x, "key").siblings("key")); got != "[{key.bak backup true false 0}]" {
 		t.Errorf("siblings of another file of that name: %s", got)
 	}
 
@@ -181,7 +181,7 @@ func TestPlan(t *testing.T) {
 	move(gone, "pin", root, "pin")
 	do(namespace.Rmdir{Parent: root, Name: "inbox"})
 	create(create(root, "inbox", namespace.Directory), "pin.bak", namespace.Regular)
-	const reused = "[{inbox/.pin.bak.swp vim swap file false false} {inbox/pin.bak backup true false}]"
+	const reused = "[{inbox/.pin.bak.swp vim swap file false false 0} {inbox/pin.bak backup true false 0}]"
 	if got := fmt.Sprint(planOf(x, "pin").siblings("pin")); got != reused {
 		t.Errorf("siblings in a directory that was replaced: %s", got)
 	}

@@ -35,9 +35,6 @@ const (
 type RunRequest struct {
 	retain.PurgeRequest
 	mountcall.PurgeMode
-	// ReadsStrays says that the caller knows the fields of the reply that count spared files. Otherwise a purge that
-	// spares any ends with an error. The field needs dataformat.EndTimes.
-	ReadsStrays bool `cbor:",omitempty"`
 }
 
 // replyBytes bounds the lists in a response, in which each element takes about itemBytes and its path.
@@ -53,7 +50,10 @@ type Client struct{ Router *router.Router }
 func (c Client) Purge(
 	ctx context.Context, q retain.PurgeRequest, mode mountcall.PurgeMode,
 ) (mountcall.PurgeReply, error) {
-	return RunMethod.CallNamespace(ctx, c.Router, RunRequest{q, mode, c.Router.Format() >= dataformat.EndTimes})
+	if c.Router.Format() < dataformat.EndTimes { // the replica may be of release 0.2.0
+		mode.ReadsStrays = false
+	}
+	return RunMethod.CallNamespace(ctx, c.Router, RunRequest{q, mode})
 }
 
 // Purges implements command.Purger.
@@ -97,14 +97,15 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 	if p.isVain() && q.DryRun && !q.Sibling { // otherwise their history may just have expired
 		return reply, s.errNoFile(ctx, r)
 	}
-	copies, err := findSharing(ctx, s.Router, slices.Sorted(maps.Keys(p.files)))
+	copies, err := findSharing(ctx, s.Router, p.retainedFiles())
 	if err != nil {
 		return reply, err
 	}
 	names := r.Index.At(ids.Namespace, hlc.Latest)
 	maps.DeleteFunc(copies, func(ino ids.Ino, _ bool) bool {
 		_, planned := p.files[ino]
-		return planned || retain.RulesOf(names).Purged(ino, hlc.Latest)
+		_, isStray := p.strays[ino]
+		return planned || isStray || retain.RulesOf(names).Purged(ino, hlc.Latest)
 	})
 	files := p.purged()
 	if q.DryRun { // the command deletes the files that are still there
@@ -130,7 +131,7 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 		return reply, errs.Moved
 	}
 	q.Total = uint64(reply.Files + reply.Strays)
-	spared := reply.OpenStrays + reply.ShownStrays
+	spared := reply.Spared()
 	q.Spared = 0
 	if s.Router.Format() >= dataformat.EndTimes {
 		q.Spared = uint64(spared)
@@ -147,11 +148,8 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 // plan finds the files of a purge. r has the namespace.
 func (s Service) plan(ctx context.Context, r *group.Replica, q RunRequest) (*plan, error) {
 	p := newPlan(r.Index, q.Path)
-	dirs := p.followPath()
-	if q.Sibling {
-		return p, nil
-	}
-	p.addTrees(dirs)
+	p.isSibling = q.Sibling
+	p.addTrees(p.followPath())
 	p.addLost()
 	if err := s.addUnfinished(ctx, p); err != nil {
 		return nil, err
@@ -164,15 +162,17 @@ func (s Service) plan(ctx context.Context, r *group.Replica, q RunRequest) (*pla
 
 // doubt returns the mountcall.PurgeReply.Doubt of a plan.
 func (p *plan) doubt(format dataformat.Format) string {
+	isListed := func(s stay) bool { return slices.Contains(p.shown, s.Ino) }
+	renamed := slices.DeleteFunc(slices.Clone(p.renamed), isListed)
 	switch {
 	case p.lostUntil != 0 && format < dataformat.EndTimes:
 		return "until the upgrade is finalized, a purge can miss a large file that was removed in the last minute"
-	case len(p.renamed) > 0:
+	case len(renamed) > 0:
 		// A file that is still in the same directory has most likely had a temporary name.
 		hasLeft := func(s stay) bool { return !p.isNear(p.lastEntry(s.Ino).Dir) }
-		example := p.renamed[max(0, slices.IndexFunc(p.renamed, hasLeft))]
+		example := renamed[max(0, slices.IndexFunc(renamed, hasLeft))]
 		return fmt.Sprintf("history has lost the earlier names of some files (%d, such as %q); "+
-			"if one has left this path, its later name keeps the contents", len(p.renamed), "dfs:/"+p.lastPath(example.Ino))
+			"if one has left this path, its later name keeps the contents", len(renamed), "dfs:/"+p.lastPath(example.Ino))
 	}
 	return ""
 }
@@ -181,7 +181,7 @@ func (p *plan) doubt(format dataformat.Format) string {
 func (p *plan) describe(reply *mountcall.PurgeReply, siblings []mountcall.Sibling, shared []mountcall.SharedPath) {
 	reply.Files = len(p.files)
 	reply.Current = p.current()
-	reply.Strays = p.retainedStrays()
+	reply.Strays = len(p.retainedFiles()) - len(p.files)
 	reply.OpenStrays = p.open
 	reply.ShownStrays = len(p.shown)
 	size := 0

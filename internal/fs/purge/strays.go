@@ -38,11 +38,12 @@ type stray struct {
 
 // addStrays adds the strays to a plan. r has the namespace.
 func (s Service) addStrays(ctx context.Context, r *group.Replica, p *plan, dryRun bool) error {
-	stays, renamed, err := s.splitStays(ctx, p.guessStays())
+	guessed := p.guessStays()
+	stays, err := s.staysWithData(ctx, guessed)
 	if err != nil {
 		return err
 	}
-	p.renamed = renamed
+	p.renamed = slices.DeleteFunc(slices.Clone(guessed), func(s stay) bool { return s.isLast })
 	// A removed file is first an orphan, then lingers, and at last has only past versions.
 	orphans := p.addOrphans(stays)
 	if err := s.awaitReaper(ctx, r, orphans, dryRun); err != nil {
@@ -243,11 +244,11 @@ type replacedRequest struct {
 	Stays []stay
 }
 
-// splitStays separates the stays that have left data behind from those whose file has taken all of its data along.
-// Most are of the second kind: a program has written a file under a temporary name, and renamed the file.
-func (s Service) splitStays(ctx context.Context, stays []stay) (withData, renamed []stay, _ error) {
+// staysWithData returns the stays that have left data behind. Most have not: a program has written a file under a
+// temporary name, and has renamed the file with all of its data.
+func (s Service) staysWithData(ctx context.Context, stays []stay) ([]stay, error) {
 	if s.Router.Format() < dataformat.EndTimes { // a replica may be of release 0.2.0
-		return stays, nil, nil
+		return stays, nil
 	}
 	asked := slices.DeleteFunc(slices.Clone(stays), func(st stay) bool { return st.isLast })
 	hadReplaced := map[ids.Ino]bool{}
@@ -256,20 +257,13 @@ func (s Service) splitStays(ctx context.Context, stays []stay) (withData, rename
 			return replacedRequest{subs, batch}
 		})
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 		for _, ino := range slices.Concat(answers...) {
 			hadReplaced[ino] = true
 		}
 	}
-	for _, st := range stays {
-		if st.isLast || hadReplaced[st.Ino] {
-			withData = append(withData, st)
-		} else {
-			renamed = append(renamed, st)
-		}
-	}
-	return withData, renamed, nil
+	return slices.DeleteFunc(slices.Clone(stays), func(st stay) bool { return !st.isLast && !hadReplaced[st.Ino] }), nil
 }
 
 func serveReplaced(ctx context.Context, r *group.Replica, q replacedRequest) (files []ids.Ino, _ error) {
@@ -285,14 +279,16 @@ func serveReplaced(ctx context.Context, r *group.Replica, q replacedRequest) (fi
 	return files, r.Index.Err()
 }
 
-// retainedStrays returns the number of strays that history retains, and that are not among the plan's files.
-func (p *plan) retainedStrays() (count int) {
+// retainedFiles returns the plan's files and the strays that history retains, in ascending order.
+func (p *plan) retainedFiles() []ids.Ino {
+	files := slices.Collect(maps.Keys(p.files))
 	for ino, s := range p.strays {
 		if s.isRetained && p.files[ino] == 0 {
-			count++
+			files = append(files, ino)
 		}
 	}
-	return count
+	slices.Sort(files)
+	return files
 }
 
 // isNameless reports whether no retained path leads to a file, and neither the plan nor an earlier purge has taken it.

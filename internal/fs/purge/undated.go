@@ -165,7 +165,7 @@ func (s Service) findIncomplete(
 		incomplete[lastPurgeOf(r.Index, records, ino).Number] = true
 	}
 	for _, number := range slices.Sorted(maps.Keys(suspected)) {
-		stays, _, err := s.splitStays(ctx, suspected[number])
+		stays, err := s.staysWithData(ctx, suspected[number])
 		if err != nil {
 			return nil, err
 		}

@@ -533,13 +533,14 @@ func (y *chronicle) Complete(at hlc.Timestamp) (moment hlc.Timestamp, err error)
 func (y *chronicle) Purge(p string) (result histories.PurgeResult, err error) {
 	k := y.job.mount
 	req := mountcall.PurgeRequest{Path: p, ID: y.rng.Uint64() | 1}
+	req.ReadsStrays = true
 	call := func(c *fscommand.Call, dryRun bool) error {
 		req.DryRun = dryRun
 		plan, err := fscommand.Purge(c, purge.Client{Router: k.router}, req)
 		for _, shared := range plan.Shared {
 			result.LosesUntil = max(result.LosesUntil, shared.LosesUntil)
 		}
-		result.Incomplete = plan.OpenStrays+plan.ShownStrays > 0
+		result.Incomplete = plan.Spared() > 0
 		return err
 	}
 	err = y.query(func(c *fscommand.Call) error {
