@@ -22,8 +22,8 @@ type eofState struct {
 	mappers   atomic.Int32 // number of handles that may back a writable mapping
 
 	// See mayZeroWrite.
-	cachedWriters atomic.Int32          // number of handles that write through the page cache
-	directEnd     atomic.Pointer[int64] // the size that the last direct write gives the kernel, until it has
+	cachedWriters atomic.Int32          // number of handles that may write through the page cache
+	directEnd     atomic.Pointer[int64] // the size after the last direct write; nil once the kernel is known to have it
 
 	// The remaining fields keep programs from reading the padding of the last page; see padding.go.
 	everRead        atomic.Bool  // a READ has gone to the page cache
@@ -149,7 +149,12 @@ func (p *pageInvalidator) mayZeroWrite(ctx context.Context, n *Inode, size int64
 // extends the file is under way then.
 func (n *Inode) AcceptSize(size int64) {
 	n.Size.Accepted(size)
-	if e := &n.file().eof; e.directEnd.Load() != nil {
+	n.file().eof.endDirectWrites()
+}
+
+// endDirectWrites records that no direct write has yet to set the kernel's size.
+func (e *eofState) endDirectWrites() {
+	if e.directEnd.Load() != nil { // otherwise e may be the state that all untouched inodes share
 		e.directEnd.Store(nil)
 	}
 }

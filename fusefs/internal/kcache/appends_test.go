@@ -128,6 +128,29 @@ func TestAttrsAfterDirectWrite(t *testing.T) {
 	}
 }
 
+// A reply does not ask the kernel about a direct write from before the file was last closed. Nor does it wait for a
+// thread that could not open the file.
+func TestNoNeedlessProbes(t *testing.T) {
+	for _, byName := range []bool{false, true} {
+		k := newFakeKernel(t)
+		n := k.fileWith("old")
+		k.pages.revalidator.byName.Store(byName)
+		appender := k.open(n, unix.O_WRONLY|unix.O_APPEND)
+		must(t, k.Write(k.store.Caller(t, 0), appender, vfs.Write{Off: 3, Data: []byte("+new"), Append: true}, false))
+		if !byName {
+			k.Release(appender)
+			k.fs.Release(appender.Handle, func() {})
+		}
+		k.open(n, unix.O_WRONLY)
+		k.answerProbes("old")
+		_, err := k.Attr(k.store.Caller(t, 0), n, &namespace.Inode{Mode: unix.S_IFREG}, ForLookup)
+		must(t, err)
+		if !k.pages.revalidator.running.Load() {
+			t.Errorf("by name: %v; the reply has asked the kernel", byName)
+		}
+	}
+}
+
 // answerProbes makes sizeRevalidator.kernelSize find a file with some contents, once.
 func (k *fakeKernel) answerProbes(text string) {
 	name := filepath.Join(k.t.TempDir(), "file")

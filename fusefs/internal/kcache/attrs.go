@@ -60,13 +60,13 @@ func (c *Cache) Attr(ctx *state.Caller, n *Inode, inode *namespace.Inode, purpos
 	if n.file().eof.appending.Load() > 0 && n.invalidateMu.Lock(ctx) == nil { // see append
 		n.invalidateMu.Unlock()
 	}
-	isEarly := c.pages.mayZeroWrite(ctx, n, a.Size)
-	if isEarly && n.file().remote.inodeCtime.Load() != inode.Ctime {
+	overtakesWrite := c.pages.mayZeroWrite(ctx, n, a.Size)
+	if overtakesWrite && n.file().remote.inodeCtime.Load() != inode.Ctime {
 		c.pages.correctSize(n) // or else the kernel would ignore a new mode too
 		n.mutableFile().remote.inodeCtime.Store(inode.Ctime)
 	}
 	c.pages.beforeAttrReply(ctx, n, &a, reads)
-	if isEarly {
+	if overtakesWrite {
 		c.pages.ignoreReply(n)
 	}
 	if reads && n.mayShowPadding() {

@@ -126,6 +126,9 @@ func (c *Cache) Open(ctx *state.Caller, h *Handle, n *Inode, flags uint32, killP
 		n.mutableFile().remote.unreachable.Store(false)
 		n.Size.forgetLargest()
 	}
+	if !n.IsOpen() {
+		n.file().eof.endDirectWrites()
+	}
 	// The handle comes first. From here on, recordRemoteChange tracks the file, and warrantAttrs
 	// grants no warranty.
 	h.Handle = c.fs.NewHandle(&n.File, flags)
@@ -209,7 +212,7 @@ func (h *Handle) count() {
 	if vfs.IsReadable(h.Flags) {
 		h.n.mutableFile().readers.Add(1)
 	}
-	h.writesCache = vfs.IsWritable(h.Flags) && h.Flags&unix.O_APPEND == 0
+	h.writesCache = vfs.IsWritable(h.Flags) && h.Flags&unix.O_APPEND == 0 // fcntl(2) can clear O_DIRECT
 	if h.writesCache {
 		h.n.mutableFile().eof.cachedWriters.Add(1)
 	}

@@ -146,6 +146,9 @@ func (p *pageInvalidator) awaitTruncatingThread(n *Inode, begun uint64, deadline
 
 // kernelSize returns the size that the kernel has cached for a file.
 func (m *sizeRevalidator) kernelSize(ctx context.Context, n *Inode, way openWay) (_ int64, known bool) {
+	if way == onlyByHandle && m.byName.Load() { // the caller may be a revalidation, and must not need a second thread
+		return 0, false
+	}
 	size := make(chan int64, 1)
 	r := &revalidation{n: n, done: make(chan struct{}), way: way, instead: func(file int) {
 		var st unix.Statx_t
