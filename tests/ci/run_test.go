@@ -42,6 +42,8 @@ func TestRun(t *testing.T) {
 		{name: "tests may not skip", args: "test", stub: `[ -n "$DFS_NO_SKIP" ]`, ran: "test"},
 		{name: "build fails", stub: "exit 1", ran: "build", code: 1, out: "0 passed, 1 failed, 16 skipped"},
 		{name: "exit 75", args: "lab", stub: "exit 75", ran: "lab", code: 1, out: "lab FAILED"},
+		{name: "failed tests", args: "race", stub: `printf -- '--- FAIL: TestA (1s)\nFAIL\tdfs/a\t1s\n'; exit 1`,
+			ran: "race", code: 1, out: "of CPU: TestA, dfs/a\n\n0 passed"},
 		{name: "no time left", env: "CI_TIMEOUT=0", code: 1, out: "0 failed, 17 skipped"},
 		{name: "hang", args: "race", env: "CI_STEP_TIMEOUT=2", stub: "ulimit -c 0; exec sleep 600",
 			ran: "race", code: 1, out: "timed out"},
