@@ -277,7 +277,7 @@ func (e *env) purge(ctx context.Context, t mountcall.Target, flags purgeFlags) e
 			return err
 		}
 	}
-	if report.Doubt != "" && report.Doubt != plan.Doubt {
+	if report.Doubt != "" && plan.Doubt == "" {
 		e.say("warning: %s", report.Doubt)
 	}
 	if flags.asJSON {

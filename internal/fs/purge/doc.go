@@ -16,4 +16,5 @@
 //	PG3  A purge covers all data that only the purged versions have used, however late its rows are deleted.
 //	PG4  If a purge leaves data that a file has replaced or lost under a lost entry, and that may have been
 //	     at the path, its reply and its audit record say so.
+//	PG5  If history may have forgotten a file that was at the path, the reply says so.
 package purge

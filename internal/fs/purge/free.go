@@ -135,9 +135,9 @@ func (s Service) freeForgotten(ctx context.Context, p *plan) error {
 	if s.Router.Format() < dataformat.EndTimes { // a replica may be of release 0.2.0
 		return nil
 	}
-	_, retained := retain.Retained(p.names())
+	until := p.forgottenUntil()
 	_, err := askDataOwners(ctx, s.Router, forgottenMethod, func(subs []ids.Subgroup) forgottenRequest {
-		return forgottenRequest{subs, max(p.lostUntil, retained.From)}
+		return forgottenRequest{subs, until}
 	})
 	return err
 }

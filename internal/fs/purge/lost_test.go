@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"path"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -327,7 +328,7 @@ func TestPurgeOfLostEntries(t *testing.T) {
 	for i, c := range []struct {
 		history history
 		path    string
-		want    string // what is purged of the file; what is spared, and its paths; whether there is a doubt
+		want    string // what is purged of the file; what is spared, and its paths; whether the doubt names the file
 	}{
 		{moved, "d", "part 0 [] false"},
 		{moved, "d/s", "part 0 [] true"},
@@ -364,7 +365,7 @@ func TestPurgeOfLostEntries(t *testing.T) {
 				purged = "part"
 			}
 			spared := retain.PurgeRecords(names)[0].Spared
-			got := fmt.Sprintf("%s %d %v %v", purged, spared, reply.LostNames, reply.Doubt != "")
+			got := fmt.Sprintf("%s %d %v %v", purged, spared, reply.LostNames, strings.Contains(reply.Doubt, "may have left"))
 			if got != c.want || spared != uint64(reply.Spared()) {
 				t.Errorf("case %d: got %s, want %s; the reply is %+v", i, got, c.want, reply)
 			}
@@ -373,6 +374,37 @@ func TestPurgeOfLostEntries(t *testing.T) {
 				t.Errorf("case %d: an earlier release gets %v", i, err)
 			}
 		})
+	}
+}
+
+// PG5: a snapshot shows a file under an earlier name, and history has no trace of the file's stay at the path.
+func TestDoubtAfterForgottenStay(t *testing.T) {
+	for _, how := range []string{"retained", "discarded", "expired"} {
+		tr := newTree(t)
+		tr.now = hlc.Timestamp(10 * time.Hour)
+		a := tr.create(root, "a", namespace.Directory)
+		d := tr.create(root, "d", namespace.Directory)
+		file := tr.create(a, "f", namespace.Regular)
+		tr.do(retain.Snapshot{Dir: a, Name: "s"})
+		tr.move(a, "f", d, "f")
+		tr.do(namespace.Unlink{Parent: d, Name: "f"})
+		tr.do(namespace.Reap{Inos: []ids.Ino{file}})
+		tr.create(d, "f", namespace.Regular)
+		switch how {
+		case "discarded":
+			tr.discard(a, d, file)
+		case "expired":
+			tr.do(retain.SetPolicy{Policy: retention.Calendar(time.Minute, 0, 0)})
+			tr.now += hlc.Timestamp(time.Hour)
+			tr.do(retain.Thin{Now: tr.now})
+			collect(t, tr.x)
+		}
+		p := planOf(tr.x, "d/f")
+		isTaken := p.files[file] != 0
+		isDoubted := strings.Contains(p.doubt(dataformat.EndTimes), "also in snapshots")
+		if isTaken != (how == "retained") || isDoubted == isTaken {
+			t.Errorf("%s: the plan takes the file: %v; it warns: %v", how, isTaken, isDoubted)
+		}
 	}
 }
 

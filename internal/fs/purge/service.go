@@ -9,6 +9,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"dfs/internal/api/mountcall"
 	"dfs/internal/index"
@@ -18,6 +19,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/lograte"
+	"dfs/namespace"
 	"dfs/namespace/retain"
 	"dfs/shards"
 	"dfs/shards/group"
@@ -160,21 +162,38 @@ func (s Service) plan(ctx context.Context, r *group.Replica, q RunRequest) (*pla
 	return p, s.freeForgotten(ctx, p)
 }
 
-// doubt returns the mountcall.PurgeReply.Doubt of a plan.
+// doubt returns the mountcall.PurgeReply.Doubt of a plan (PG5).
+//
+// History may have no trace of a file that was at the path. Suppose that a snapshot has a/f in a tree without history,
+// and that the file then moves to d/f and is removed. A minute later, nothing tells that file from one that was removed
+// as a/f. The erasure takes the bytes that have expired, but the snapshot keeps its own, and so does a copy.
 func (p *plan) doubt(format dataformat.Format) string {
+	until := p.forgottenUntil()
+	if top, _ := namespace.Stat(p.names(), ids.RootIno); until <= hlc.Timestamp(top.Btime) {
+		return ""
+	}
+	doubt := fmt.Sprintf("history has forgotten some names from before %s; if this path had a file only then, "+
+		"the plan lacks that file's copies and other names, which keep the contents, also in snapshots",
+		until.Time().Format(time.RFC3339))
+
 	isListed := func(s stay) bool { return slices.Contains(p.shown, s.Ino) }
 	renamed := slices.DeleteFunc(slices.Clone(p.renamed), isListed)
 	switch {
 	case p.lostUntil != 0 && format < dataformat.EndTimes:
-		return "until the upgrade is finalized, a purge can miss a large file that was removed in the last minute"
+		doubt += "; until the upgrade is finalized, a purge can also miss a large file that was removed in the last minute"
 	case len(renamed) > 0:
 		// A file that is still in the same directory has most likely had a temporary name.
 		hasLeft := func(s stay) bool { return !p.isNear(p.lastEntry(s.Ino).Dir) }
 		example := renamed[max(0, slices.IndexFunc(renamed, hasLeft))]
-		return fmt.Sprintf("history has lost the earlier names of some files (%d, such as %q); "+
-			"if one has left this path, its later name keeps the contents", len(renamed), "dfs:/"+p.lastPath(example.Ino))
+		doubt += fmt.Sprintf("; files that may have left this path: %d, such as %q", len(renamed), "dfs:/"+p.lastPath(example.Ino))
 	}
-	return ""
+	return doubt
+}
+
+// forgottenUntil returns the timestamp from which history has all entries on the way to the path and below it.
+func (p *plan) forgottenUntil() hlc.Timestamp {
+	_, retained := retain.Retained(p.names())
+	return max(p.lostUntil, retained.From)
 }
 
 // describe puts the counts of a plan into a reply, and as many of its siblings and shared paths as fit.
