@@ -53,13 +53,16 @@ gotest := go test -count=1 -vet=off -ldflags='-s -w'
 runner := MAKEFLAGS= DFS_BINARY=$(CURDIR)/bin/dfs $(CURDIR)/bin/runner
 SIDE_BY_SIDE ?= 3
 
+# In the targets long and faults, PART=1 omits the tests in tests/slowest.txt, and PART=2 runs only those.
+PART ?= 0
+
 # Tests read the seed from the environment (tests/testenv). For fault injection make draws it, so
 # that it is printed with the command even if the tests pass.
 export DFS_SEED := $(SEED)
 seeded = DFS_SEED=$(or $(SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
 
 .PHONY: help build package demo test long check race faults posix suites systemd ui csi sim model soak mutants bench benchmarks peers lab lab-programs lint fuzz clean shim prepare prepare-race prepare-tests precompile runner
-.PHONY: fixtures posix-three posix-five posix-clients
+.PHONY: fixtures prepare-posix posix-three posix-five posix-clients
 .PHONY: dist soak-dist image kubernetes kubernetes-cluster kubernetes-programs
 .PHONY: soak-groups soak-objects soak-leases soak-engine soak-clusters soak-long soak-kernels soak-s3 soak-fuzz soak-mutants
 
@@ -108,7 +111,7 @@ test: build runner ## the tests of all PACKAGES but the long ones: 5 minutes on 
 
 long: build runner ## the long tests that no other target runs, SIDE_BY_SIDE=3 at a time
 	@scripts/prepare fuse git net programs minio
-	@$(runner) -only=long -isolate -p=$(SIDE_BY_SIDE) \
+	@$(runner) -only=long -part=$(PART) -isolate -p=$(SIDE_BY_SIDE) \
 		$(filter-out ./tests/faults/ ./tests/model/ ./tests/posix/,$(long_packages))
 
 check: test long sim lint race demo mutants ## the checks before a commit; .ci/run adds posix, systemd, model, faults, fuzz, ui, csi and lab
@@ -132,28 +135,32 @@ race: prepare-race build ## tests of the packages with goroutines under the race
 faults: build runner ## long fault tests: CYCLES=50 kills under load, HISTORIES=50 checked for linearizability, groups
 	@scripts/prepare fuse git net programs minio
 	@go run ./tests/releases/download
-	$(seeded) $(runner) -only=long -isolate -p=$(SIDE_BY_SIDE) -timeout=120m ./tests/faults -- \
+	$(seeded) $(runner) -only=long -part=$(PART) -isolate -p=$(SIDE_BY_SIDE) -timeout=120m ./tests/faults -- \
 		-cycles=$(CYCLES) -histories=$(HISTORIES) -rounds=$(ROUNDS) -partitions=$(PARTITIONS) -backups=$(BACKUPS) \
 		-rebalance=7 -takeovers=$(if $(LONG),4,2) -moments=$(if $(LONG),1000,400)
+ifneq ($(PART),1)
 	@scripts/prepare mariadb
 	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -tags mariadb -run MariaDB ./internal/service/interpose ./tests/faults
+endif
 
 # Calls that cross the network take several times as long, so those runs repeat less. LONG= omits the run
 # on the mounts of five nodes. On three nodes, it omits what the target test runs, and repeats less too.
 FEWER ?= -steps=5000 -fsx=500 -crowd=100 -seeds=6 -coherence=500
 
-posix: build runner ## POSIX semantics on three nodes, on five and on clients
-	@scripts/prepare fuse git programs servers
+posix: ## POSIX semantics on three nodes, on five and on clients
 	@$(MAKE) --no-print-directory -k -j$(SIDE_BY_SIDE) posix-clients posix-three $(if $(LONG),posix-five)
 
+prepare-posix: build runner
+	@scripts/prepare fuse git programs servers
+
 # The tests of each run share one cluster.
-posix-three:
+posix-three: prepare-posix
 	$(runner) -timeout=25m $(if $(LONG),./tests/posix,-only=long -together ./tests/posix -- $(FEWER))
 
-posix-five:
+posix-five: prepare-posix
 	$(runner) -timeout=25m ./tests/posix -- -nodes=5 $(FEWER)
 
-posix-clients:
+posix-clients: prepare-posix
 	$(runner) -timeout=25m ./tests/posix -- -nodes=5 -clients -tiny $(FEWER)
 
 # The third-party suites whose directories are given, and how to run them; see docs/posix.md.
@@ -246,6 +253,7 @@ soak-engine: prepare
 
 soak-clusters:
 	$(MAKE) --no-print-directory faults CYCLES=200 HISTORIES=200 ROUNDS=30 PARTITIONS=40 BACKUPS=20
+	$(MAKE) --no-print-directory long
 	$(MAKE) --no-print-directory posix FEWER=-seeds=100
 	$(MAKE) --no-print-directory race
 	$(MAKE) --no-print-directory csi CRASHES=100
@@ -361,10 +369,9 @@ prepare-tests: shim # after shim, because only one apt-get can run at a time
 prepare-race:
 	@scripts/prepare go git cc
 
-# Fills the build cache for race, ui, csi and lab, and links nothing. .ci/run does that while other steps wait for timers.
+# Fills the build cache for ui, csi and lab, and links nothing. .ci/run does that while other steps wait for timers.
 compile_only = list -export -deps -f '{{""}}'
 precompile: prepare-race
-	CGO_ENABLED=1 go $(compile_only) -test -race $(CONCURRENT)
 	go -C tests/browser $(compile_only) -test .
 	go -C kubernetes $(compile_only) -test ./...
 	CGO_ENABLED=1 go $(compile_only) -tags "netgo osusergo" ./cmd/dfs ./tests/bench/dfs-bench

@@ -2,6 +2,7 @@
 //
 // # Guarantees
 //
-//   - .ci/run exits 0 only if every requested step ran and passed. No step runs twice.
+//   - .ci/run exits 0 only if every requested step ran and passed. No step runs twice. Only a run
+//     of all steps may leave any out, and only those of its second part.
 //   - scripts/prepare fails if it cannot install what CI needs.
 package ci

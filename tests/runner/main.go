@@ -34,11 +34,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// slowestList is the file that names the long tests of the second part, each in full.
+const slowestList = "tests/slowest.txt"
+
 // options is the parsed command line.
 type options struct {
 	binaries  string        // directory of the test binaries
 	longList  string        // file that names the long tests
 	only      string        // "quick", "long", or "" for all tests
+	part      int           // 1 omits the long tests in slowestList, 2 selects them, and 0 is both
 	together  bool          // the long tests of a package share one process
 	isolate   bool          // each process gets a network namespace
 	processes int           // how many run at a time
@@ -58,6 +62,7 @@ func parseOptions(args []string) (options, error) {
 	flags.StringVar(&o.binaries, "binaries", "bin/tests", "keep the test binaries in this directory")
 	flags.StringVar(&o.longList, "list", "tests/long.txt", "the file that names the long tests")
 	flags.StringVar(&o.only, "only", "", "run only the quick tests, or only the long tests: quick or long")
+	flags.IntVar(&o.part, "part", 0, "1 omits the long tests in "+slowestList+", and 2 runs only those")
 	flags.BoolVar(&o.together, "together", false, "run the long tests of a package in one process")
 	flags.BoolVar(&o.isolate, "isolate", false, "as root, give each process a network namespace")
 	flags.IntVar(&o.processes, "p", 1, "run this many processes at a time")
@@ -69,6 +74,9 @@ func parseOptions(args []string) (options, error) {
 	o.packages = flags.Args()
 	if !slices.Contains([]string{"", "quick", "long"}, o.only) {
 		return o, fmt.Errorf("-only=%s: want quick or long", o.only)
+	}
+	if o.part != 0 && (o.part != 1 && o.part != 2 || o.only != "long" || o.together) {
+		return o, fmt.Errorf("-part=%d: want 1 or 2, with -only=long and without -together", o.part)
 	}
 	if o.processes < 1 {
 		return o, fmt.Errorf("-p=%d: want at least 1", o.processes)

@@ -46,7 +46,11 @@ func plan(o options) ([]job, error) {
 		case o.together:
 			selection = []string{"-test.run", anchor(long...)}
 		default:
-			return longJobs(packages, long)
+			jobs, err := longJobs(packages, long)
+			if err != nil || o.part == 0 {
+				return jobs, err
+			}
+			return jobsOfPart(jobs, o.part)
 		}
 	}
 	var jobs []job
@@ -106,6 +110,18 @@ func longJobs(packages []testPackage, patterns []string) ([]job, error) {
 		}
 	}
 	return jobs, nil
+}
+
+// jobsOfPart returns those of the jobs from longJobs that are in a part.
+func jobsOfPart(jobs []job, part int) ([]job, error) {
+	slowest, err := readLongTests(slowestList)
+	if err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(jobs, func(j job) bool {
+		_, test, _ := strings.Cut(j.name, " ")
+		return slices.Contains(slowest, test) != (part == 2)
+	}), nil
 }
 
 // build brings the test binaries of the packages up to date. The go command does not link a binary

@@ -57,6 +57,7 @@ func TestRunner(t *testing.T) {
 	err := os.CopyFS(".", fstest.MapFS{
 		"go.mod":         {Data: []byte("module m\n")},
 		"tests/long.txt": {Data: []byte("# TestQuick\nTestSlowA\nTestSlow.*\nTestParts/slow\n")},
+		slowestList:      {Data: []byte("TestSlowB\nTestParts/slow\n")},
 		"a/p/p_test.go":  {Data: []byte(strings.Replace(sample, "PREFIX", "", 1))},
 		"b/p/p_test.go":  {Data: []byte(strings.Replace(sample, "PREFIX", "b.", 1))},
 		"none/none.go":   {Data: []byte("package none\n")},
@@ -73,6 +74,9 @@ func TestRunner(t *testing.T) {
 		{args: "-only=quick ./a/p ./b/p", ran: "TestParts/slower TestQuick b.TestParts/slower b.TestQuick"},
 		{args: "-only=long -p=3 ./a/p", ran: long},
 		{args: "-only=long -together ./a/p", ran: long},
+		{args: "-only=long -part=1 ./a/p", ran: "TestSlowA"},
+		{args: "-only=long -part=2 ./a/p", ran: "TestParts/slow TestSlowB"},
+		{args: "-only=quick -part=1 ./a/p", fails: true},
 		{args: "./b/p -- -test.run=Quick", ran: "b.TestQuick"},
 		{args: "-only=long ./a/p", fault: "fail", ran: long, fails: true},
 		{args: "-only=long ./a/p", fault: "exit", ran: long, fails: true},
