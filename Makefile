@@ -248,7 +248,7 @@ soak-leases: prepare
 	$(call soak_sim,./tests/sim/groups,TestOrphans) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestMounts) -failures=100
 
-soak-engine: prepare
+soak-engine: sim
 	$(call soak_sim,./tests/sim,TestSim)
 
 soak-clusters:

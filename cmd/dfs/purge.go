@@ -294,35 +294,29 @@ func (e *env) purge(ctx context.Context, t mountcall.Target, flags purgeFlags) e
 
 // checkComplete fails if the purge has left a file that may have been at the path, or at that of a sibling.
 func (r purgeReport) checkComplete() error {
-	if r.DryRun {
-		return nil
+	var spared, advice []string
+	if r.OpenStrays+r.ShownStrays > 0 {
+		spared = append(spared, r.sparedText())
 	}
-	if r.OpenStrays+r.ShownStrays == 0 {
-		return r.checkSiblings()
-	}
-	var advice []string
 	if r.OpenStrays > 0 {
 		advice = append(advice, "lsof +L1 on each machine lists removed files that are open, and a program may also be "+
 			"reading history; close them and purge again")
 	}
 	if r.ShownStrays > 0 {
 		advice = append(advice, "if one of the files that are listed as not erased was at the path, move it aside "+
-			"and purge the listed path; if none was, nothing more is needed")
+			"and purge the listed path; if none was, those need nothing more")
 	}
-	err := errs.New(errs.Busy, "the purge may be incomplete: it has spared %s", r.sparedText())
-	return hint.Add(err, "%s", strings.Join(advice, "; "))
-}
-
-func (r purgeReport) checkSiblings() error {
-	i := slices.IndexFunc(r.Siblings, func(s siblingReport) bool { return s.Spared > 0 })
-	if i < 0 {
+	if i := slices.IndexFunc(r.Siblings, func(s siblingReport) bool { return s.Spared > 0 }); i >= 0 {
+		s := r.Siblings[i]
+		spared = append(spared, describe.Count(s.Spared, "file")+" that may have been at "+describe.Path(s.Path))
+		advice = append(advice, "dfs purge --list shows each sibling that may be incomplete; to see what is spared: "+
+			"dfs purge --dry-run "+describe.Path(hint.Quote(s.Path)))
+	}
+	if r.DryRun || len(spared) == 0 {
 		return nil
 	}
-	s := r.Siblings[i]
-	err := errs.New(errs.Busy, "the purge may be incomplete: it has spared %s that may have been at %s",
-		describe.Count(s.Spared, "file"), describe.Path(s.Path))
-	return hint.Add(err, "dfs purge --list shows each such sibling; to see what is spared: dfs purge --dry-run %s",
-		describe.Path(hint.Quote(s.Path)))
+	err := errs.New(errs.Busy, "the purge may be incomplete: it has spared %s", strings.Join(spared, ", and "))
+	return hint.Add(err, "%s", strings.Join(advice, "; "))
 }
 
 // runPurge carries out a plan, updates its strays, and waits until only absent nodes have yet to erase the data.

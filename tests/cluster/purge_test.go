@@ -196,9 +196,15 @@ func TestPurgeOfForgottenName(t *testing.T) {
 		return strings.Contains(out, "no regular file")
 	})
 	c.write(1, "d/in/key", "")
-	out, err := runDFS("purge", "--yes", "--wait", "0s", c.path(1, "d/in/key"))
-	if err == nil || !strings.Contains(out, "may be incomplete: it has spared 1 removed file") {
-		t.Errorf("got %v:\n%s", err, out)
+	c.write(1, "d/in/key.bak", "")
+	out, err := runDFS("purge", "--yes", "--siblings", "--wait", "0s", c.path(1, "d/in/key"))
+	for _, want := range []string{
+		"is purged, apart from 1 file", "may be incomplete: it has spared 1 removed file",
+		"1 file that may have been at " + c.path(1, "d/in/key.bak"),
+	} {
+		if err == nil || !strings.Contains(out, want) {
+			t.Errorf("got %v, want %q:\n%s", err, want, out)
+		}
 	}
 	if _, err := f.Read(make([]byte, 1)); err != nil {
 		t.Errorf("the file may never have been at the path, but: %v", err)

@@ -66,6 +66,7 @@ func completePlan(
 		included[sibling.Path] = true
 		plan.Siblings[i].Included = true
 		plan.Siblings[i].Spared = more.Spared()
+		plan.Strays = max(plan.Strays, more.Strays) // most are the same files
 		plan.Doubt = cmp.Or(plan.Doubt, more.Doubt)
 		plan.Shared = append(plan.Shared, more.Shared...)
 		plan.Omitted += more.Omitted

@@ -373,6 +373,10 @@ func TestPurgeOfLostEntries(t *testing.T) {
 			if _, err := u.run(t.Context(), u.replica, request); (err != nil) != (spared > 0) {
 				t.Errorf("case %d: an earlier release gets %v", i, err)
 			}
+			request.Sibling = true
+			if _, err := u.run(t.Context(), u.replica, request); err != nil {
+				t.Errorf("case %d: for a sibling, an earlier release gets %v", i, err)
+			}
 		})
 	}
 }
@@ -408,6 +412,38 @@ func TestDoubtAfterForgottenStay(t *testing.T) {
 	}
 }
 
+// copySecret puts a secret into a file, and returns a copy in a directory, with its name.
+func (u *upgrade) copySecret(file, dir ids.Ino) (duplicate ids.Ino, name string) {
+	home := ids.ShardOf(file, 2)
+	for i := 0; duplicate == 0 || ids.ShardOf(duplicate, 2) != home; i++ {
+		name = fmt.Sprint("copy", i)
+		duplicate = u.create(dir, name, namespace.Regular)
+	}
+	u.do(home, contents.Write{Ino: file}, []byte("secret"))
+	u.do(home, contents.Clone{Src: file, Dst: duplicate, Len: 6}, nil)
+	return duplicate, name
+}
+
+// The plan lists a copy that keeps the secret, even if the copy is also a stray.
+func TestStrayThatIsCopy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		u := newUpgrade(t)
+		u.Router.UseFormat(dataformat.EndTimes)
+		d := u.create(root, "d", namespace.Directory)
+		file := u.create(d, "first", namespace.Regular)
+		duplicate, name := u.copySecret(file, d)
+		u.do(ids.ShardOf(file, 2), contents.Write{Ino: duplicate}, []byte("S"))
+		u.move(d, name, root, "f")
+		u.move(d, "first", d, "s")
+		u.discard(d)
+		reply, err := u.run(t.Context(), u.replica, RunRequest{PurgeRequest: retain.PurgeRequest{ID: 1, Origin: 1, Path: "d/s"}})
+		u.must(err)
+		if reply.Strays != 1 || len(reply.Shared) != 1 || reply.Shared[0].Path != "f" {
+			t.Errorf("the reply is %+v", reply)
+		}
+	})
+}
+
 // PG1: the purge of a sibling takes a file whose entry is lost, and lists the copies of that file. The purge spares
 // the files in a directory that has had the sibling's name.
 func TestSiblingWithLostEntry(t *testing.T) {
@@ -420,13 +456,7 @@ func TestSiblingWithLostEntry(t *testing.T) {
 		u.move(d, "s.bak", root, "e")
 
 		file := u.create(d, "s.bak", namespace.Regular)
-		home := ids.ShardOf(file, 2)
-		var duplicate ids.Ino
-		for i := 0; duplicate == 0 || ids.ShardOf(duplicate, 2) != home; i++ {
-			duplicate = u.create(root, fmt.Sprint("copy", i), namespace.Regular)
-		}
-		u.do(home, contents.Write{Ino: file}, []byte("secret"))
-		u.do(home, contents.Clone{Src: file, Dst: duplicate, Len: 6}, nil)
+		u.copySecret(file, root)
 		u.do(ids.Namespace, namespace.Unlink{Parent: d, Name: "s.bak"}, nil)
 		u.do(ids.Namespace, namespace.Reap{Inos: []ids.Ino{file}}, nil)
 		u.discard(d)

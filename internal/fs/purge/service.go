@@ -99,15 +99,14 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 	if p.isVain() && q.DryRun && !q.Sibling { // otherwise their history may just have expired
 		return reply, s.errNoFile(ctx, r)
 	}
-	copies, err := findSharing(ctx, s.Router, p.retainedFiles())
+	copies, err := findSharing(ctx, s.Router, p.originals())
 	if err != nil {
 		return reply, err
 	}
 	names := r.Index.At(ids.Namespace, hlc.Latest)
 	maps.DeleteFunc(copies, func(ino ids.Ino, _ bool) bool {
 		_, planned := p.files[ino]
-		_, isStray := p.strays[ino]
-		return planned || isStray || retain.RulesOf(names).Purged(ino, hlc.Latest)
+		return planned || p.takesWholeStray(ino) || retain.RulesOf(names).Purged(ino, hlc.Latest)
 	})
 	files := p.purged()
 	if q.DryRun { // the command deletes the files that are still there
@@ -138,7 +137,8 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 	if s.Router.Format() >= dataformat.EndTimes {
 		q.Spared = uint64(spared)
 	}
-	if err := s.commit(ctx, q.PurgeRequest, files); err != nil || spared == 0 || q.ReadsStrays {
+	// An error for a sibling would keep the command from going on to the path that the user has named.
+	if err := s.commit(ctx, q.PurgeRequest, files); err != nil || spared == 0 || q.ReadsStrays || q.Sibling {
 		return reply, err
 	}
 	err = errs.New(errs.Busy, "the nodes are erasing the rest, but %d of the files that may have been at the path are "+
@@ -172,9 +172,9 @@ func (p *plan) doubt(format dataformat.Format) string {
 	if top, _ := namespace.Stat(p.names(), ids.RootIno); until <= hlc.Timestamp(top.Btime) {
 		return ""
 	}
-	doubt := fmt.Sprintf("history has forgotten some names from before %s; if this path had a file only then, "+
-		"the plan lacks that file's copies and other names, which keep the contents, also in snapshots",
-		until.Time().Format(time.RFC3339))
+	doubt := fmt.Sprintf("history has forgotten some names from before %s; if a file left this path before then, "+
+		"the plan may lack that file's copies and other names, which keep the contents, also in snapshots",
+		until.Time().Add(time.Second).Format(time.RFC3339))
 
 	isListed := func(s stay) bool { return slices.Contains(p.shown, s.Ino) }
 	renamed := slices.DeleteFunc(slices.Clone(p.renamed), isListed)
@@ -200,7 +200,7 @@ func (p *plan) forgottenUntil() hlc.Timestamp {
 func (p *plan) describe(reply *mountcall.PurgeReply, siblings []mountcall.Sibling, shared []mountcall.SharedPath) {
 	reply.Files = len(p.files)
 	reply.Current = p.current()
-	reply.Strays = len(p.retainedFiles()) - len(p.files)
+	reply.Strays = p.retainedStrays()
 	reply.OpenStrays = p.open
 	reply.ShownStrays = len(p.shown)
 	size := 0

@@ -46,7 +46,7 @@ func (s Service) addStrays(ctx context.Context, r *group.Replica, p *plan, dryRu
 	p.renamed = slices.DeleteFunc(slices.Clone(guessed), func(s stay) bool { return s.isLast })
 	// A removed file is first an orphan, then lingers, and at last has only past versions.
 	orphans := p.addOrphans(stays)
-	if err := s.awaitReaper(ctx, r, orphans, dryRun); err != nil {
+	if err := s.awaitReaper(ctx, r, orphans, dryRun || p.isSibling); err != nil {
 		return err
 	}
 	lingering, err := s.findLingering(ctx)
@@ -199,12 +199,13 @@ func (p *plan) mayHaveHad(filter *retain.Filter, inode namespace.Inode, dir ids.
 func (p *plan) isNear(dir ids.Ino) bool { return p.walked[dir] != 0 || p.parents[dir] != 0 }
 
 // awaitReaper gives the reaper the time to delete those of some orphans that are not open. A mount
-// that has kept an orphan says only after some seconds that the file is closed. A dry run does not wait for that.
-func (s Service) awaitReaper(ctx context.Context, r *group.Replica, orphans []ids.Ino, dryRun bool) error {
+// that has kept an orphan says only after some seconds that the file is closed. A brief wait does not cover that. It is
+// for a dry run, and for each of the siblings, which may be hundreds.
+func (s Service) awaitReaper(ctx context.Context, r *group.Replica, orphans []ids.Ino, isBrief bool) error {
 	isPending := func(ino ids.Ino) bool {
 		o, ok := namespace.GetOrphan(r.Index.At(ids.Namespace, hlc.Latest), ino)
 		isNew := time.Duration(r.Engine.Physical()-o.Since) < reclaim.ReapTime // a kernel may merely cache the file
-		return ok && !o.Gone && (len(o.KeptBy) == 0 || isNew || !dryRun)
+		return ok && !o.Gone && (len(o.KeptBy) == 0 || isNew || !isBrief)
 	}
 	scheduler := s.Router.Scheduler()
 	for end := scheduler.Now() + reclaim.ReapTime; scheduler.Now() < end && slices.ContainsFunc(orphans, isPending); {
@@ -279,16 +280,30 @@ func serveReplaced(ctx context.Context, r *group.Replica, q replacedRequest) (fi
 	return files, r.Index.Err()
 }
 
-// retainedFiles returns the plan's files and the strays that history retains, in ascending order.
-func (p *plan) retainedFiles() []ids.Ino {
-	files := slices.Collect(maps.Keys(p.files))
+// retainedStrays returns the number of strays that history retains, and that are not among the plan's files.
+func (p *plan) retainedStrays() (count int) {
 	for ino, s := range p.strays {
 		if s.isRetained && p.files[ino] == 0 {
+			count++
+		}
+	}
+	return count
+}
+
+// takesWholeStray reports whether a file is a stray that history retains, and that loses all of its versions.
+func (p *plan) takesWholeStray(ino ids.Ino) bool { return p.strays[ino] == stray{isRetained: true} }
+
+// originals returns the files whose copies the plan lists, in ascending order. A stray that keeps its later versions
+// is not among them, because a copy of those has nothing to do with the path.
+func (p *plan) originals() []ids.Ino {
+	files := slices.Collect(maps.Keys(p.files))
+	for ino := range p.strays {
+		if p.takesWholeStray(ino) {
 			files = append(files, ino)
 		}
 	}
 	slices.Sort(files)
-	return files
+	return slices.Compact(files)
 }
 
 // isNameless reports whether no retained path leads to a file, and neither the plan nor an earlier purge has taken it.

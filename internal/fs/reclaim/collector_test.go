@@ -273,7 +273,7 @@ func TestFreeWaitsForGroup(t *testing.T) {
 }
 
 // After an upgrade, the collector of a shard with old chunks begins their dated history. Later overwrites are exact.
-func TestUpgrade(t *testing.T) {
+func TestCollectorAfterUpgrade(t *testing.T) {
 	inWorld(t, dataformat.Striping, func(w *world) {
 		w.write("old")
 		w.Collector.Router.UseFormat(dataformat.EndTimes)
