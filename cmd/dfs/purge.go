@@ -111,6 +111,8 @@ type purgeReport struct {
 	ShownStrays int      `json:"shown_strays,omitempty"`
 	LostNames   []string `json:"lost_names,omitempty"`
 	Doubt       string   `json:"doubt,omitempty"`
+
+	siblingErr error // see purgeSiblings
 }
 
 // backupRemains describes a backup, which a purge does not change.
@@ -227,6 +229,9 @@ func (r *purgeReport) setStrays(m mountcall.Mount, reply mountcall.PurgeReply) {
 }
 
 // purgeSiblings purges the included siblings, and updates what each has spared. It returns the first doubt.
+//
+// Until an upgrade is finalized, a purge that spares a file fails with errs.Busy. That must not keep the command from
+// going on to the path that the user has named. So purgeSiblings leaves the first such error to checkComplete.
 func (r *purgeReport) purgeSiblings(ctx context.Context, m mountcall.Mount) (doubt string, _ error) {
 	for i, s := range r.Siblings {
 		path, err := filepath.Rel(m.Dir, s.Path)
@@ -234,7 +239,9 @@ func (r *purgeReport) purgeSiblings(ctx context.Context, m mountcall.Mount) (dou
 			continue
 		}
 		_, done, err := history.Purge(ctx, mountcall.Target{Mount: m, Path: path}, true, func() {})
-		if err != nil {
+		if errs.KindOf(err) == errs.Busy {
+			r.siblingErr = cmp.Or(r.siblingErr, errs.Wrap(errs.Busy, err, "the purge of %s is incomplete", describe.Path(s.Path)))
+		} else if err != nil {
 			return "", err
 		}
 		r.Siblings[i].Spared = done.Spared()
@@ -313,7 +320,7 @@ func (r purgeReport) checkComplete() error {
 			"dfs purge --dry-run "+describe.Path(hint.Quote(s.Path)))
 	}
 	if r.DryRun || len(spared) == 0 {
-		return nil
+		return r.siblingErr
 	}
 	err := errs.New(errs.Busy, "the purge may be incomplete: it has spared %s", strings.Join(spared, ", and "))
 	return hint.Add(err, "%s", strings.Join(advice, "; "))

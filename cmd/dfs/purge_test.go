@@ -49,6 +49,10 @@ func TestPurgeReportsSparedSibling(t *testing.T) {
 	if err := report.checkComplete(); err != nil {
 		t.Errorf("nothing is spared, but: %v", err)
 	}
+	report.siblingErr = errs.Busy
+	if report.checkComplete() == nil {
+		t.Error("the error of a sibling is lost")
+	}
 	report.Siblings[1].Spared = 2
 	err := report.checkComplete()
 	if err == nil || !strings.Contains(err.Error(), "2 files that may have been at /m/key.bak") {

@@ -28,7 +28,7 @@ type PurgeMode struct {
 	// alone, so a directory that has it, or gets it while the user reads the plan, must be left alone.
 	Sibling bool
 	// ReadsStrays says that the caller knows the fields of the reply that count spared files. Otherwise a purge that
-	// spares any ends with an error, unless it is of a Sibling. Release 0.2.0 refuses the field with errs.Invalid.
+	// spares any ends with an error. Release 0.2.0 refuses the field with errs.Invalid.
 	ReadsStrays bool `cbor:",omitempty"`
 }
 

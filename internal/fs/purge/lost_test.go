@@ -373,10 +373,6 @@ func TestPurgeOfLostEntries(t *testing.T) {
 			if _, err := u.run(t.Context(), u.replica, request); (err != nil) != (spared > 0) {
 				t.Errorf("case %d: an earlier release gets %v", i, err)
 			}
-			request.Sibling = true
-			if _, err := u.run(t.Context(), u.replica, request); err != nil {
-				t.Errorf("case %d: for a sibling, an earlier release gets %v", i, err)
-			}
 		})
 	}
 }
@@ -467,7 +463,7 @@ func TestSiblingWithLostEntry(t *testing.T) {
 		reply, err := u.run(t.Context(), u.replica, request)
 		u.must(err)
 		rules := retain.RulesOf(u.replica.Index.At(ids.Namespace, hlc.Latest))
-		if !rules.Purged(file, hlc.Latest) || rules.Purged(below, 1) {
+		if !rules.Purged(file, hlc.Latest) || rules.Purged(below, 1) || reply.Spared() != 0 {
 			t.Errorf("purged: %v and %v, with %+v", rules.Purged(file, hlc.Latest), rules.Purged(below, 1), reply)
 		}
 		if len(reply.Shared) != 1 || reply.Shared[0].Relation != mountcall.Copy {

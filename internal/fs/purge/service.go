@@ -137,8 +137,7 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 	if s.Router.Format() >= dataformat.EndTimes {
 		q.Spared = uint64(spared)
 	}
-	// An error for a sibling would keep the command from going on to the path that the user has named.
-	if err := s.commit(ctx, q.PurgeRequest, files); err != nil || spared == 0 || q.ReadsStrays || q.Sibling {
+	if err := s.commit(ctx, q.PurgeRequest, files); err != nil || spared == 0 || q.ReadsStrays {
 		return reply, err
 	}
 	err = errs.New(errs.Busy, "the nodes are erasing the rest, but %d of the files that may have been at the path are "+
