@@ -15,7 +15,6 @@ import (
 	"dfs/fusefs"
 	"dfs/internal/backup/archive"
 	"dfs/internal/backup/backupfs"
-	"dfs/internal/backup/format"
 	"dfs/internal/cli/describe"
 	"dfs/internal/host/memlimit"
 	"dfs/internal/leaf/errs"
@@ -131,7 +130,7 @@ func backupMountConfig(r *backupReader, dir string) (fusefs.Config, error) {
 	}
 	cfg := fusefs.Config{
 		MountPoint: dir, Source: "dfs-backup:" + dir, ReadOnly: true, NoAtime: true, Standalone: true,
-		Cache: time.Hour, MaxInodes: backupInodes, ReadAhead: 2 * format.PackBytes, Watchdog: true,
+		Cache: time.Hour, MaxInodes: backupInodes, Watchdog: true,
 	}
 	if err := errors.Join(mountpoint.CheckFUSE("/dev/fuse"), mountpoint.Check(dir, cfg.Source)); err != nil {
 		return cfg, err

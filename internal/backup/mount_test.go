@@ -48,7 +48,9 @@ func mountBackup(t *testing.T, s *memStore, at hlc.Timestamp) (dir string) {
 	if err := mountpoint.CheckFUSE("/dev/fuse"); err != nil {
 		testenv.Unavailable(t, "%v", err)
 	}
-	store, err := backupfs.New(openView(t, open(s), at))
+	a := open(s)
+	a.CacheBytes = 64 << 10 // so that the cache trims and drops packs
+	store, err := backupfs.New(openView(t, a, at))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync"
 	"time"
 
 	"dfs/internal/backup/format"
@@ -17,8 +16,6 @@ import (
 )
 
 const (
-	// How many objects are read at a time. Rounds and most parts are small, so their cost is the latency.
-	parallelRounds, parallelParts, parallelPacks = 32, 8, 4
 	// A read that has failed is repeated for readPatience, so that a restore of hours outlasts a restart of the server.
 	// A number of attempts would not do, because each attempt at a server that hangs takes half a minute.
 	readPatience, readPause = time.Minute, 5 * time.Second
@@ -39,6 +36,9 @@ type Archive struct {
 	// TempDir is where an Image keeps its index, which has the names of all files. The default is os.TempDir.
 	TempDir  string
 	InMemory bool // an Image keeps its index in memory, and not in TempDir
+	// CacheBytes bounds the contents that a View keeps in TempDir. The default is 1 GiB. A View never takes more than
+	// half of the free space.
+	CacheBytes int64
 	// Progress is told how many bytes of an activity are done. Warn is told of problems that do not
 	// end the activity, such as a damaged object with an intact copy. Both may be called
 	// concurrently.
@@ -103,7 +103,7 @@ func (a *Archive) listChain(ctx context.Context, id format.Chain) (*chain, error
 		}
 	}
 	// A stray name with a huge number must not make a reader ask for each round before it.
-	c.count = min(c.count, 2*len(c.objects)+parallelRounds)
+	c.count = min(c.count, 2*len(c.objects)+windowRequests)
 	return c, nil
 }
 
@@ -324,7 +324,7 @@ var errEnough = errors.New("enough")
 // altered round.
 func (c *chain) storedRounds(ctx context.Context, t hlc.Timestamp) ([]format.Round, error) {
 	collect := func(get func(context.Context, int) (format.Round, error)) (rounds []format.Round, _ error) {
-		err := inOrder(ctx, c.count, parallelRounds, get, func(_ int, r format.Round) error {
+		err := inOrder(ctx, c.count, sameSize(roundSize), get, func(_ int, r format.Round) error {
 			rounds = append(rounds, r)
 			if r.Cut >= t {
 				return errEnough
@@ -400,49 +400,6 @@ func cutBefore(rounds []format.Round, number int) hlc.Timestamp {
 		return 0
 	}
 	return rounds[number-1].Cut
-}
-
-// inOrder calls get for the numbers below count, up to parallel at a time, and passes the results to use in
-// ascending order. It returns the first error of either in that order.
-func inOrder[T any](
-	ctx context.Context, count, parallel int, get func(context.Context, int) (T, error), use func(int, T) error,
-) error {
-	type result struct {
-		value T
-		err   error
-	}
-	var running sync.WaitGroup
-	defer running.Wait()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	ended := make(chan struct{})
-	defer close(ended)
-	// Worker k gets every number that is k modulo parallel. A goroutine for each object would spend a tenth of its time
-	// growing its stack.
-	results := make([]chan result, min(count, parallel))
-	for k := range results {
-		results[k] = make(chan result)
-		running.Go(func() {
-			for i := k; i < count; i += parallel {
-				v, err := get(ctx, i)
-				select {
-				case results[k] <- result{v, err}:
-				case <-ended:
-					return
-				}
-			}
-		})
-	}
-	for i := range count {
-		r := <-results[i%parallel]
-		if r.err != nil {
-			return r.err
-		}
-		if err := use(i, r.value); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // ChainInfo describes a chain. Timestamps are in Unix nanoseconds.

@@ -1,13 +1,11 @@
 package archive
 
 import (
+	"bytes"
 	"cmp"
 	"context"
-	"errors"
-	"io"
-	"os"
-	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"dfs/internal/leaf/errs"
@@ -15,9 +13,10 @@ import (
 )
 
 const (
-	// cachedPacks bounds a packCache to 1 GiB. A run uploads one shard after another, so the files of one directory may
-	// be in as many packs as there are shards. With fewer packs than that, cp -r would download a pack for each file.
-	cachedPacks = 256
+	// defaultCacheBytes is the default of Archive.CacheBytes. A run uploads one shard after another, so the files of
+	// one directory may be in as many full packs as there are shards. With less room than that, cp -r would download a
+	// pack for each file.
+	defaultCacheBytes = 1 << 30
 	// failureMemory is how long readers of a pack get the error of a failed download, instead of a
 	// new download. The kernel repeats a failed read, and each repetition would otherwise wait for
 	// the target again.
@@ -28,129 +27,258 @@ const (
 	maxReported = 4096
 )
 
-// A packCache downloads packs on demand, and keeps their contents in temporary files. It is safe for concurrent use.
+// A packCache downloads packs, and keeps their contents on a shelf. It is safe for concurrent use.
+//
+// A reader that waits for a pack gets its bytes from the download itself, and not from the shelf.
+// So a temporary directory that is full or fails makes reads slower, but fails none.
 type packCache struct {
-	im        *Image
-	ctx       context.Context // of the downloads, which outlast a reader that is interrupted
-	cancel    context.CancelFunc
-	downloads sync.WaitGroup
-	slots     chan struct{} // has an element for each download that is under way
+	im      *Image
+	ctx     context.Context // of the downloads, which outlast a reader that is interrupted
+	cancel  context.CancelFunc
+	workers sync.WaitGroup
+	warned  atomic.Bool // see warnOfShelf
 
-	mu       sync.Mutex
-	entries  []*cachedPack // the least recently used first
+	mu        sync.Mutex
+	shelf     shelf
+	downloads map[int]*download // by pack: those that are queued or under way, or have failed
+	// The queues of the downloads that readers wait for, and of read-ahead. A download may be in
+	// both, and stays in the second after it has begun.
+	urgent, ahead []*download
+	queuedBytes   int64 // of the downloads that have not ended
+	window        window
+
+	// unread has the packs that read-ahead has asked for, until a reader uses them or the shelf drops them.
+	unread      map[int]bool
+	unreadBytes int64
+
 	reported map[string]bool
 	outage   error // why the target as a whole has failed, until a download succeeds
 	outageAt time.Time
 }
 
-type cachedPack struct {
-	number int
-	users  int           // guarded by packCache.mu
-	done   chan struct{} // closed when the fields below are set
+type download struct {
+	number   int
+	asked    time.Time
+	begun    bool
+	requests []*request
 
-	file   *os.File
 	err    error
 	failed time.Time
 }
 
+// A request asks for the bytes of a span.
+type request struct {
+	span span
+	// isNew is set if the request has started the download of the pack, or is the first to use a
+	// pack from read-ahead.
+	isNew bool
+
+	done chan struct{} // closed when the fields below are set; nil if they are set from the start
+	data []byte        // not verified yet; short if the pack is
+	err  error
+}
+
 func newPackCache(im *Image) *packCache {
-	c := &packCache{im: im, slots: make(chan struct{}, parallelPacks), reported: map[string]bool{}}
+	c := &packCache{im: im, downloads: map[int]*download{}, unread: map[int]bool{}, reported: map[string]bool{}}
+	c.shelf.file = newBlockFile(im.chain.TempDir, cmp.Or(im.chain.CacheBytes, defaultCacheBytes))
+	c.shelf.packs = map[int]*shelvedPack{}
+	c.shelf.dropped = func(number int) { c.setUnread(number, false) }
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	im.chain.impatient = true
 	return c
 }
 
 func (c *packCache) close() {
+	c.mu.Lock()
 	c.cancel()
-	c.downloads.Wait()
-	c.shrink(0)
+	c.mu.Unlock()
+	c.workers.Wait()
+	c.shelf.file.close()
 }
 
-// read copies a fragment to p, from the first span that has it intact.
-func (c *packCache) read(ctx context.Context, f fragment, p []byte) (err error) {
-	for _, s := range f.spans {
-		err = c.readSpan(ctx, f, s, p)
+// ask requests a span of a fragment. It does not wait for a download.
+func (c *packCache) ask(f fragment, s span) *request {
+	var fault error
+	defer func() { c.warnOfShelf(fault) }()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	number := s.blob.pack
+	r := &request{span: s, isNew: c.unread[number]}
+	c.setUnread(number, false)
+	if f.skip+f.len == s.len {
+		c.shelf.unwant(s)
+	}
+	r.data, fault = c.shelf.get(s)
+	if r.data != nil {
+		return r
+	}
+	d, isNew := c.downloadOf(number)
+	if d.err != nil {
+		r.err = d.err
+		return r
+	}
+	if len(d.requests) == 0 && !d.begun {
+		d.asked = time.Now()
+		c.urgent = append(c.urgent, d)
+	}
+	r.isNew = r.isNew || isNew
+	r.done = make(chan struct{})
+	d.requests = append(d.requests, r)
+	c.startDownloads()
+	return r
+}
+
+// read copies a fragment to p, from the first span that has it intact. first must be the request for its first span.
+func (c *packCache) read(ctx context.Context, f fragment, first *request, p []byte) error {
+	err := c.await(ctx, f, first, p)
+	for _, s := range f.spans[1:] {
 		if err == nil || errs.KindOf(err) == errs.Interrupted {
 			break
 		}
+		err = c.await(ctx, f, c.ask(f, s), p)
 	}
 	return err
 }
 
-func (c *packCache) readSpan(ctx context.Context, f fragment, s span, p []byte) error {
-	e := c.acquire(s.blob.pack)
-	defer c.release(e)
-	select {
-	case <-e.done:
-	case <-ctx.Done():
-		return tasks.Interrupted(ctx)
+func (c *packCache) await(ctx context.Context, f fragment, r *request, p []byte) error {
+	if r.done != nil {
+		select {
+		case <-r.done:
+		case <-ctx.Done():
+			return tasks.Interrupted(ctx)
+		case <-c.ctx.Done():
+			return tasks.Interrupted(c.ctx)
+		}
 	}
-	if e.err != nil {
-		return e.err
+	if r.err != nil {
+		return r.err
 	}
-	// blobWith checks only the span. So read just the span from the file, and present it as a pack
-	// of its own.
-	extent := make([]byte, s.len)
-	n, err := e.file.ReadAt(extent, int64(s.blob.off+s.off))
-	if err != nil && err != io.EOF {
-		return tempError(err)
-	}
-	excerpt := &pack{url: c.im.chain.Store.Location().URL(c.im.packs[e.number]), contents: extent[:n]}
+	// blobWith checks only the span. So present the span as a pack of its own.
+	s := r.span
+	excerpt := &pack{url: c.im.chain.Store.Location().URL(c.im.packs[s.blob.pack]), contents: r.data}
 	data, err := f.in(excerpt, span{blob: blob{len: s.len}, len: s.len, crc: s.crc})
 	copy(p, data)
 	return err
 }
 
-// acquire returns the entry of a pack, and starts its download if necessary. The caller must release the entry.
-func (c *packCache) acquire(number int) *cachedPack {
+// want tells the cache that a reader will need a span; see shelf.
+func (c *packCache) want(s span) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	var e *cachedPack
-	if i := slices.IndexFunc(c.entries, func(e *cachedPack) bool { return e.number == number }); i >= 0 {
-		e = c.entries[i]
-		c.entries = slices.Delete(c.entries, i, i+1)
+	c.shelf.want(s)
+}
+
+// prefetch is like want, but also downloads the span once no reader waits for another download.
+func (c *packCache) prefetch(s span) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.shelf.want(s)
+	if c.shelf.has(s) {
+		return
 	}
-	if e == nil || tasks.Closed(e.done) && e.err != nil && time.Since(e.failed) > failureMemory {
-		e = &cachedPack{number: number, done: make(chan struct{})}
-		c.downloads.Go(func() {
-			e.file, e.err = c.download(number)
-			e.failed = time.Now()
-			close(e.done)
-		})
+	if d, isNew := c.downloadOf(s.blob.pack); isNew {
+		c.setUnread(d.number, true)
+		c.ahead = append(c.ahead, d)
+		c.startDownloads()
 	}
-	e.users++
-	c.entries = append(c.entries, e)
-	return e
 }
 
-func (c *packCache) release(e *cachedPack) {
+// cacheUsage is the state of a packCache, in bytes.
+type cacheUsage struct {
+	capacity int64
+	used     int64 // including the downloads that have not ended
+	unread   int64 // see packCache.unread
+}
+
+func (c *packCache) usage() cacheUsage {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	e.users--
+	return cacheUsage{
+		capacity: int64(c.shelf.file.capacity()) * blockBytes,
+		used:     int64(c.shelf.file.used())*blockBytes + c.queuedBytes,
+		unread:   c.unreadBytes,
+	}
 }
 
-// shrink drops the least recently used entries that are idle, until at most limit are left.
-func (c *packCache) shrink(limit int) {
+func (c *packCache) setUnread(number int, unread bool) {
+	switch {
+	case unread && !c.unread[number]:
+		c.unread[number] = true
+		c.unreadBytes += c.im.packSizes[number]
+	case !unread && c.unread[number]:
+		delete(c.unread, number)
+		c.unreadBytes -= c.im.packSizes[number]
+	}
+}
+
+// downloadOf returns the download of a pack. The caller must queue a new one.
+func (c *packCache) downloadOf(number int) (_ *download, isNew bool) {
+	d := c.downloads[number]
+	if d != nil && (d.err == nil || time.Since(d.failed) <= failureMemory) {
+		return d, false
+	}
+	d = &download{number: number, asked: time.Now()}
+	c.downloads[number] = d
+	c.queuedBytes += c.im.packSizes[number]
+	return d, true
+}
+
+// startDownloads starts as many of the queued downloads as the window has room for, the urgent ones first.
+func (c *packCache) startDownloads() {
+	for _, queue := range []*[]*download{&c.urgent, &c.ahead} {
+		for len(*queue) > 0 && c.ctx.Err() == nil {
+			d := (*queue)[0]
+			if !d.begun {
+				if !c.window.enter(c.im.packSizes[d.number]) {
+					return
+				}
+				d.begun = true
+				c.workers.Go(func() { c.run(d) })
+			}
+			*queue = (*queue)[1:]
+		}
+	}
+}
+
+// run downloads a pack, shelves it, and answers its requests.
+func (c *packCache) run(d *download) {
+	contents, err := c.download(d.number, d.asked)
+	var fault error
 	c.mu.Lock()
-	defer c.mu.Unlock()
-	surplus := len(c.entries) - limit
-	c.entries = slices.DeleteFunc(c.entries, func(e *cachedPack) bool {
-		if surplus <= 0 || e.users > 0 || !tasks.Closed(e.done) {
-			return false
-		}
-		if e.file != nil {
-			_ = e.file.Close() // nothing needs to be saved
-		}
-		surplus--
-		return true
-	})
+	if err == nil {
+		delete(c.downloads, d.number)
+		fault = c.shelf.put(d.number, contents)
+	} else {
+		d.err = err
+		d.failed = time.Now()
+		c.setUnread(d.number, false)
+	}
+	requests := d.requests
+	d.requests = nil
+	c.queuedBytes -= c.im.packSizes[d.number]
+	c.window.leave(c.im.packSizes[d.number])
+	c.startDownloads()
+	c.mu.Unlock()
+
+	c.warnOfShelf(fault)
+	for _, r := range requests {
+		// A slice would keep the whole pack in memory until the reader has all of its fragments.
+		rest := contents[min(r.span.blob.off+r.span.off, len(contents)):]
+		r.data = bytes.Clone(rest[:min(r.span.len, len(rest))])
+		r.err = err
+		close(r.done)
+	}
 }
 
-func (c *packCache) download(number int) (*os.File, error) {
-	asked := time.Now()
-	c.slots <- struct{}{}
-	defer func() { <-c.slots }()
-	c.shrink(cachedPacks)
+// warnOfShelf reports the first error of the temporary file. err may be nil. The caller must not hold c.mu.
+func (c *packCache) warnOfShelf(err error) {
+	if err != nil && !c.warned.Swap(true) {
+		c.im.chain.warn(errs.Wrap(errs.IO, err, "contents may be downloaded more than once"))
+	}
+}
+
+// download returns the contents of a pack that was asked for at some time.
+func (c *packCache) download(number int, asked time.Time) ([]byte, error) {
 	// A hundred readers of a target that hangs must not wait for a hundred timeouts, one after another.
 	if err := c.outageSince(asked); err != nil {
 		return nil, err
@@ -159,15 +287,7 @@ func (c *packCache) download(number int) (*os.File, error) {
 	if err := c.noteOutcome(err); err != nil {
 		return nil, err
 	}
-	if p.damage != nil {
-		return nil, p.damage
-	}
-	f, err := c.store(p.contents)
-	if err != nil { // the cache itself may have filled the disk
-		c.shrink(0)
-		return c.store(p.contents)
-	}
-	return f, nil
+	return p.contents, p.damage
 }
 
 func (c *packCache) fetch(number int) (*pack, error) {
@@ -184,17 +304,6 @@ func (c *packCache) fetch(number int) (*pack, error) {
 		err = errs.New(errs.Unavailable, "%s has not answered for %v", l.Target, directoryPatience)
 	}
 	return p, err
-}
-
-func (c *packCache) store(contents []byte) (*os.File, error) {
-	f, err := createTemp(c.im.chain.TempDir)
-	if err != nil {
-		return nil, err
-	}
-	if _, err := f.Write(contents); err != nil {
-		return nil, tempError(errors.Join(err, f.Close()))
-	}
-	return f, nil
 }
 
 // outageSince returns the error of the present outage, if a download has failed after t.

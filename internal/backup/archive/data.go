@@ -152,7 +152,12 @@ func (im *Image) readPack(ctx context.Context, number int) (*pack, error) {
 // eachPack reads the packs with some numbers, and passes them to use in that order.
 func (im *Image) eachPack(ctx context.Context, numbers []int, use func(number int, p *pack) error) error {
 	get := func(ctx context.Context, i int) (*pack, error) { return im.readPack(ctx, numbers[i]) }
-	return inOrder(ctx, len(numbers), parallelPacks, get, func(i int, p *pack) error { return use(numbers[i], p) })
+	return inOrder(ctx, len(numbers), im.sizesOf(numbers), get, func(i int, p *pack) error { return use(numbers[i], p) })
+}
+
+// sizesOf returns the sizes of the packs with some numbers, for inOrder.
+func (im *Image) sizesOf(numbers []int) func(int) int64 {
+	return func(i int) int64 { return im.packSizes[numbers[i]] }
 }
 
 // errNoData is the damage of a row whose data is in no blob, as when that data failed its checksum in the cluster.

@@ -9,7 +9,8 @@
 //   - View serves a mount.
 //
 // Restore and Extract work out which data they need, and then read each pack once. A View cannot
-// know what programs will read, so it keeps a cache of packs.
+// know what programs will read, so it keeps a cache of packs (cache.go, shelf.go), and follows
+// the programs that copy a file or a tree (readahead.go).
 //
 // # Terms
 //

@@ -300,9 +300,10 @@ func (e *extraction) noteDamage(ino ids.Ino, err error) {
 func packBucket(number int) []byte { return appendUint32s(nil, number) }
 
 func (e *extraction) addFragments(f file) {
-	err := e.eachFragment(f, 0, f.Size, func(fr fragment) {
+	err := e.eachFragment(f, 0, f.Size, func(fr fragment) bool {
 		e.want(sizedFile{f.ino, f.Bytes}, fr)
 		e.total += int64(fr.len)
+		return true
 	})
 	if err != nil {
 		e.noteDamage(f.ino, err)
@@ -328,7 +329,7 @@ func (e *extraction) writeData(ctx context.Context) error {
 			}
 			return p, nil
 		}
-		err := inOrder(ctx, len(numbers), parallelPacks, get, func(i int, p *pack) error {
+		err := inOrder(ctx, len(numbers), e.sizesOf(numbers), get, func(i int, p *pack) error {
 			return e.wanted.take(packBucket(numbers[i]), func(records []byte) error {
 				e.writeRecords(records, p)
 				return ctx.Err()

@@ -45,6 +45,8 @@ type Image struct {
 	previous hlc.Timestamp   // the cut before the last, or 0
 	cuts     []hlc.Timestamp // the cuts of all rounds, ascending
 	packs    []string        // the names of the packs, by number
+	// packSizes has about the bytes of each pack after decompression: the average of its run.
+	packSizes []int64
 
 	successors []*chain // the later chains that also reach At, the oldest first
 
@@ -109,6 +111,7 @@ func (im *Image) replay(ctx context.Context, rounds []format.Round) error {
 			}
 			for n := range run.Packs {
 				im.packs = append(im.packs, c.id.PackName(run.ID, n))
+				im.packSizes = append(im.packSizes, min(max(run.Size/int64(run.Packs), blockBytes), format.PackBytes))
 			}
 		}
 	}
@@ -119,7 +122,8 @@ func (im *Image) replay(ctx context.Context, rounds []format.Round) error {
 		})
 		return p, c.withIntactHint(err, cutBefore(rounds, parts[i].round))
 	}
-	err := inOrder(ctx, len(parts), parallelParts, get, func(i int, p *format.Part) error {
+	size := func(i int) int64 { return min(max(parts[i].run.Size, 0), partSize) }
+	err := inOrder(ctx, len(parts), size, get, func(i int, p *format.Part) error {
 		for _, s := range p.Sections {
 			if s.Described {
 				described[s.Sub] = s.Descriptions

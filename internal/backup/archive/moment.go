@@ -92,10 +92,14 @@ func decodeFragment(d *codec.Decoder) fragment {
 	return f
 }
 
-// eachFragment calls fn for the data in a range of a file, in ascending order. It skips holes. It also skips data that
-// is in no blob, and then fails with errNoData.
-func (im *Image) eachFragment(f file, off, length int64, fn func(fragment)) (err error) {
+// eachFragment calls fn for the data in a range of a file, in ascending order, until fn returns false. It skips holes.
+// It also skips data that is in no blob, and then fails with errNoData.
+func (im *Image) eachFragment(f file, off, length int64, fn func(fragment) bool) (err error) {
+	more := true
 	emit := func(p contents.Piece) {
+		if !more {
+			return
+		}
 		var spans []span
 		if !p.Hole {
 			spans = im.locate(dataOfPiece(p))
@@ -104,7 +108,7 @@ func (im *Image) eachFragment(f file, off, length int64, fn func(fragment)) (err
 			err = errNoData
 			return
 		}
-		fn(fragment{fileOff: p.FileOff, skip: int(p.Sum.Before), len: int(p.Len), spans: spans})
+		more = fn(fragment{fileOff: p.FileOff, skip: int(p.Sum.Before), len: int(p.Len), spans: spans})
 	}
 	contents.Map(f.shard, f.ino, off, length, func(p contents.Piece) bool {
 		if p.IsRemote() {
@@ -112,7 +116,7 @@ func (im *Image) eachFragment(f file, off, length int64, fn func(fragment)) (err
 		} else if !p.Hole {
 			emit(p)
 		}
-		return true
+		return more
 	})
 	return err
 }

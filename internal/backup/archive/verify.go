@@ -144,7 +144,7 @@ type check struct {
 }
 
 // check reads objects, and notes those that are damaged.
-func (v *verifier) check(ctx context.Context, c *chain, checks []check, parallel int) error {
+func (v *verifier) check(ctx context.Context, c *chain, checks []check, size int64) error {
 	get := func(ctx context.Context, i int) (damage, err error) {
 		_, err = read(ctx, c, checks[i].name, func(name string, object []byte) (any, error) {
 			return nil, checks[i].decode(name, object)
@@ -154,7 +154,7 @@ func (v *verifier) check(ctx context.Context, c *chain, checks []check, parallel
 		}
 		return nil, err
 	}
-	return inOrder(ctx, len(checks), parallel, get, func(i int, damage error) error {
+	return inOrder(ctx, len(checks), sameSize(size), get, func(i int, damage error) error {
 		v.count(c, checks[i].name, damage)
 		return nil
 	})
@@ -188,7 +188,7 @@ func (v *verifier) verifyChain(ctx context.Context, c *chain, complete int) erro
 			}})
 		}
 	}
-	if err := v.check(ctx, c, checks, parallelRounds); err != nil {
+	if err := v.check(ctx, c, checks, roundSize); err != nil {
 		return err
 	}
 	var parts, packs []check
@@ -216,11 +216,11 @@ func (v *verifier) verifyChain(ctx context.Context, c *chain, complete int) erro
 	}
 	v.Latest = max(v.Latest, end)
 	defer v.noteWhole(c, readable) // once the damaged objects are known
-	if err := v.check(ctx, c, parts, parallelParts); err != nil {
+	if err := v.check(ctx, c, parts, partSize); err != nil {
 		return err
 	}
 	if c.Keys == nil || end == 0 {
-		return v.check(ctx, c, packs, parallelPacks)
+		return v.check(ctx, c, packs, format.PackBytes)
 	}
 	return v.verifyImage(ctx, c, end, packs)
 }
@@ -256,7 +256,7 @@ func (v *verifier) verifyImage(ctx context.Context, c *chain, end hlc.Timestamp,
 	im, err := c.load(ctx, end)
 	if isProblem(err) {
 		v.Problems = append(v.Problems, fmt.Sprintf("%s cannot be restored to its end: %v", url, err))
-		return v.check(ctx, c, packs, parallelPacks)
+		return v.check(ctx, c, packs, format.PackBytes)
 	} else if err != nil {
 		return err
 	}
@@ -296,7 +296,7 @@ func (v *verifier) verifyPacks(ctx context.Context, im *Image, packs []check) er
 		return p, err
 	}
 	checked := map[string]bool{}
-	err := inOrder(ctx, len(im.packs), parallelPacks, get, func(number int, p *pack) error {
+	err := inOrder(ctx, len(im.packs), func(i int) int64 { return im.packSizes[i] }, get, func(number int, p *pack) error {
 		damage := p.damage
 		im.scanNeeds(number, func(s span, _, _ []byte) bool {
 			_, damage = p.blobWith(s)
@@ -310,7 +310,7 @@ func (v *verifier) verifyPacks(ctx context.Context, im *Image, packs []check) er
 		return err
 	}
 	// The image lacks the packs of an attempt that has not reached its cut.
-	return v.check(ctx, c, slices.DeleteFunc(packs, func(p check) bool { return checked[p.name] }), parallelPacks)
+	return v.check(ctx, c, slices.DeleteFunc(packs, func(p check) bool { return checked[p.name] }), format.PackBytes)
 }
 
 // needAllSpans fills the needTable with the spans of all versions. An earlier moment may need a version that the last

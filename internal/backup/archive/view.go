@@ -36,6 +36,7 @@ type View struct {
 
 	im    *Image
 	packs *packCache
+	ahead *readAhead
 }
 
 // View indexes all rows of the image. The caller must close the result before the image, and must not use the image in
@@ -58,9 +59,10 @@ func (im *Image) View(ctx context.Context) (*View, error) {
 	if err != nil {
 		return nil, err
 	}
+	packs := newPackCache(im)
 	return &View{
 		At: im.At, Born: im.Born, Shards: im.Shards, Index: im.x, Retained: im.retained(snapshots),
-		Snapshots: snapshots, Earlier: earlier, im: im, packs: newPackCache(im),
+		Snapshots: snapshots, Earlier: earlier, im: im, packs: packs, ahead: newReadAhead(im, packs),
 	}, nil
 }
 
@@ -187,12 +189,15 @@ func (v *View) ReadFile(ctx context.Context, ino ids.Ino, at hlc.Timestamp, off 
 	p = p[:max(0, min(int64(len(p)), f.Size-off))]
 	clear(p)
 	var fragments []fragment
-	err = v.im.eachFragment(f, off, int64(len(p)), func(fr fragment) { fragments = append(fragments, fr) })
+	err = v.im.eachFragment(f, off, int64(len(p)), func(fr fragment) bool {
+		fragments = append(fragments, fr)
+		return true
+	})
 	if err == errNoData && v.im.isExcluded(ino, at) {
 		err = errExcluded
 	}
-	for i := 0; i < len(fragments) && err == nil; i++ {
-		err = v.packs.read(ctx, fragments[i], p[fragments[i].fileOff-off:])
+	if err == nil {
+		err = v.readFragments(ctx, f, fragments, off, p)
 	}
 	switch err := cmp.Or(v.Index.Err(), err); errs.KindOf(err) {
 	case errs.OK:
@@ -206,4 +211,20 @@ func (v *View) ReadFile(ctx context.Context, ino ids.Ino, at hlc.Timestamp, off 
 		}
 		return 0, errs.Wrap(errs.Lost, err, "read the backup")
 	}
+}
+
+// readFragments copies the fragments of a file to p, which begins at offset off. It asks for all fragments before it
+// waits for one, because each page of a database may be in another pack.
+func (v *View) readFragments(ctx context.Context, f file, fragments []fragment, off int64, p []byte) error {
+	requests := make([]*request, len(fragments))
+	for i, fr := range fragments {
+		requests[i] = v.packs.ask(fr, fr.spans[0])
+	}
+	v.ahead.follow(f, fragments, requests)
+	for i, fr := range fragments {
+		if err := v.packs.read(ctx, fr, requests[i], p[fr.fileOff-off:]); err != nil {
+			return err
+		}
+	}
+	return nil
 }
