@@ -280,11 +280,13 @@ func dirsAbove(names index.Reader, ino ids.Ino) (dirs []ids.Ino) {
 	return dirs
 }
 
-// A walk visits the regular files of trees, a few at a time. It has the last name that it has passed in each directory.
-type walk map[ids.Ino]string
+// A walk visits the regular files of trees, a few at a time. It has a bookmark for each directory.
+type walk map[ids.Ino]bookmark
 
-// walkedAll is the last name of a directory that a walk has finished. No entry has that name.
-const walkedAll = "/"
+type bookmark struct {
+	passed   string // the last name
+	finished bool
+}
 
 // advance visits further files in the trees of some directories, beginning with the last directory. It passes at most
 // steps entries, and only while may returns true.
@@ -294,15 +296,15 @@ func (w walk) advance(names index.Reader, dirs []ids.Ino, steps int, may func() 
 	}
 	var finish func(dir ids.Ino) bool
 	finish = func(dir ids.Ino) bool {
-		if w[dir] == walkedAll {
+		if w[dir].finished {
 			return true
 		}
 		finished := true
-		namespace.List(names, dir, w[dir], func(name string, ino ids.Ino, t namespace.Type) bool {
+		namespace.List(names, dir, w[dir].passed, func(name string, ino ids.Ino, t namespace.Type) bool {
 			steps--
 			finished = steps >= 0 && may() && (t != namespace.Directory || finish(ino))
 			if finished {
-				w[dir] = name
+				w[dir] = bookmark{passed: name}
 			}
 			if finished && t == namespace.Regular {
 				visit(ino)
@@ -310,7 +312,7 @@ func (w walk) advance(names index.Reader, dirs []ids.Ino, steps int, may func() 
 			return finished
 		})
 		if finished {
-			w[dir] = walkedAll
+			w[dir] = bookmark{finished: true}
 		}
 		return finished
 	}
