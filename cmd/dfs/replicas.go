@@ -24,7 +24,8 @@ func newReplicas(e *env) *cobra.Command {
 		Long: `Print the number of nodes that store each file, or change it for the whole cluster.
 
 The command returns at once. Replicas are added or removed in the background, and dfs status shows the
-progress. A cluster with fewer nodes than that keeps one copy on each.
+progress. A cluster with fewer nodes than that keeps one copy on each. If it has had more copies
+before, dfs status says degraded until it has them again, or until you lower the count.
 
 A lower count deletes replicas, so the command asks first, unless it gets --yes.`,
 		Example: `  dfs replicas

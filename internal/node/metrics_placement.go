@@ -57,7 +57,11 @@ func collectPlacement(st *control.Status, gauge func(*prometheus.Desc, float64, 
 	}
 	for _, g := range st.Groups {
 		label := strconv.Itoa(int(g.Group))
-		gauge(metricGroupWanted, float64(len(g.Wanted)), label)
+		wanted := len(g.Wanted)
+		if g.HasFiles() {
+			wanted = max(wanted, g.Due)
+		}
+		gauge(metricGroupWanted, float64(wanted), label)
 		gauge(metricGroupMembers, float64(len(g.Members)), label)
 		gauge(metricGroupView, float64(g.View), label)
 		if g.HasFiles() || g.Group == 0 { // nothing waits for a group that is forming or retired

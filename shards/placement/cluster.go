@@ -134,6 +134,19 @@ func (c Cluster) InPlace(g Group) bool {
 // Wanted returns the number of copies of data that the operator has asked for.
 func (c Cluster) Wanted(l Layout) int { return cmp.Or(l.Replicas, c.Replicas) }
 
+// Due returns how many copies the files of a group should have: as many as the operator has asked for, unless the
+// cluster has never had that many.
+//
+// The group's wanted replicas do not tell. The planner makes do with the nodes and disks that
+// exist, so a cluster of three that loses a node looks like one that has only grown to two.
+func (c Cluster) Due(l Layout, g Group) int {
+	due := min(c.Wanted(l), l.MostCopies())
+	if g.Dedicated {
+		return min(due, namespaceReplicas(c.Wanted(l)))
+	}
+	return due
+}
+
 // namespaceReplicas returns the size of the namespace's group for a replica count.
 func namespaceReplicas(replicas int) int {
 	if replicas > 3 {

@@ -40,6 +40,10 @@ type Layout struct {
 	// latest such move. Mounts that have used the group must restart, since even synced changes are gone.
 	Undone map[ids.Group]uint64 `json:"undone,omitempty"`
 
+	// Copies is MostCopies as of the last change. It only grows, so a value that an older release has left
+	// behind stays true.
+	Copies int `json:"copies,omitempty"`
+
 	// Restore is set while a backup is being restored. The planner changes nothing meanwhile.
 	Restore Restore `json:"restore,omitzero"`
 
@@ -194,6 +198,15 @@ func (l Layout) Clone() Layout {
 	l.Groups = slices.Clone(l.Groups)
 	l.Moves = slices.Clone(l.Moves)
 	return l
+}
+
+// MostCopies returns the most replicas that a group has ever been given.
+func (l Layout) MostCopies() int {
+	most := l.Copies
+	for _, g := range l.Groups {
+		most = max(most, len(g.Nodes))
+	}
+	return most
 }
 
 // eventual returns a copy of l in which no change of replicas is postponed.

@@ -188,6 +188,9 @@ type Group struct {
 	Nodes   []ids.NodeID `json:"nodes"`   // configured replicas
 	Members []ids.NodeID `json:"members"` // replicas that are running and up to date
 	Wanted  []ids.NodeID `json:"wanted"`  // replicas once rebalancing is done
+	// Due is the number of copies that the cluster has had and the operator still wants, even if no node is
+	// left to hold one. It is 0 for the root group, and from a release before 0.3.0.
+	Due int `json:"due,omitempty"`
 
 	Namespace   bool  `json:"namespace,omitempty"`   // it serves the namespace
 	Shards      int   `json:"shards"`                // data shards that it serves
@@ -203,10 +206,15 @@ type Group struct {
 // HasFiles reports whether the group serves the namespace or a data shard.
 func (g Group) HasFiles() bool { return g.Namespace || g.Shards > 0 }
 
-// LacksCopies reports whether the group has files, and fewer current replicas than it should. replicas is
-// Status.Replicas. A group that is growing beyond that number lacks nothing.
+// Copies returns how many current replicas the group should have. replicas is Status.Replicas. A group that is
+// growing beyond that number lacks nothing.
+func (g Group) Copies(replicas int) int {
+	return max(g.Due, min(len(g.Wanted), max(len(g.Nodes), replicas)))
+}
+
+// LacksCopies reports whether the group has files, and fewer current replicas than Copies.
 func (g Group) LacksCopies(replicas int) bool {
-	return g.HasFiles() && len(g.Members) < min(len(g.Wanted), max(len(g.Nodes), replicas))
+	return g.HasFiles() && len(g.Members) < g.Copies(replicas)
 }
 
 // Mismatch says that the state of a group's replica has differed from that of the others.

@@ -84,7 +84,7 @@ func (c cluster) nodeFaults() (faults []control.Fault) {
 			faults = append(faults, control.Fault{Kind: k, Node: n.Node, Since: since})
 		}
 		switch {
-		case n.Expected: // it is joining, and nothing depends on it yet
+		case n.Expected: // it is joining; if it takes the place of another node, groupFaults has the missing copies
 			continue
 		case !n.Connected:
 			add(NodeDown, n.DownSince)

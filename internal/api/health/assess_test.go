@@ -44,6 +44,15 @@ func leave(st *control.Status, id ids.NodeID, minutes time.Duration, connected b
 	}
 }
 
+// shrink leaves one group on the nodes 1 and 2, of which some copies are due, and further nodes without a replica.
+func shrink(st *control.Status, due int, further ...control.Node) {
+	two := []ids.NodeID{1, 2}
+	st.Nodes = append(st.Nodes[:2], further...)
+	st.Groups = st.Groups[:2]
+	g := &st.Groups[1]
+	g.Nodes, g.Wanted, g.Members, g.Due = two, two, two, due
+}
+
 func report(st *control.Status, id ids.NodeID, kind control.Kind) {
 	n := &st.Nodes[id-1]
 	n.Faults = append(n.Faults,
@@ -144,6 +153,17 @@ func TestAssess(t *testing.T) {
 			st.Groups[2].Nodes, st.Groups[2].Members, st.Groups[2].Wanted =
 				[]ids.NodeID{3, 4}, []ids.NodeID{3, 4}, []ids.NodeID{1, 3, 4}
 		}, "degraded 1s copies-missing", "group 2 has 2 of 3 copies", "being copied to node 1 (h1)"},
+		"grown to two nodes": {func(st *control.Status) { shrink(st, 2) }, "ok", "all 2 nodes are up, with 2 copies of the files", ""},
+		"removed, and no node is left for the copy": {func(st *control.Status) { shrink(st, 3) },
+			"degraded 1s copies-missing", "group 1 has 2 of 3 copies", "or accept fewer copies: dfs replicas 2"},
+		"replaced, and not started": {func(st *control.Status) { shrink(st, 3, control.Node{Node: 3, Expected: true}) },
+			"degraded 1s copies-missing", "group 1 has 2 of 3 copies", "Start node 3, which has been admitted"},
+		"replaced, and joining": {func(st *control.Status) {
+			shrink(st, 3, control.Node{Node: 3, Expected: true, Connected: true})
+		}, "degraded 1s copies-missing", "group 1 has 2 of 3 copies", "will be copied to node 3"},
+		"a node has lost its only disk": {func(st *control.Status) {
+			shrink(st, 3, control.Node{Node: 3, InView: true, Connected: true})
+		}, "degraded 1s copies-missing", "group 1 has 2 of 3 copies", "dfs disk add"},
 		"catching up": {func(st *control.Status) { leave(st, 4, 2, true) },
 			"degraded 2m0s node-behind copies-missing", "node 4 (h4) runs, but is not in the view", "caught up"},
 		"one group is down": {func(st *control.Status) {

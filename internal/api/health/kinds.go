@@ -324,11 +324,34 @@ func (c cluster) explainNodeSlow(f control.Fault) (summary, next string) {
 
 func (c cluster) explainCopiesMissing(f control.Fault) (summary, next string) {
 	g := c.group(*f.Group)
-	summary = fmt.Sprintf("group %d has %d of %d copies", g.Group, len(g.Members), len(g.Wanted))
-	if coming := c.catchingUp(g); len(coming) > 0 {
+	summary = fmt.Sprintf("group %d has %d of %d copies", g.Group, len(g.Members), g.Copies(c.Replicas))
+	switch coming := c.catchingUp(g); {
+	case len(coming) > 0:
 		return summary, "The data is being copied to " + c.names(coming) + ". Stop no other node meanwhile."
+	case len(g.Wanted) < g.Due:
+		return summary, c.adviseVacancy(g)
 	}
 	return summary, "Stop no other node until the copies are back."
+}
+
+// adviseVacancy says what to do about a group for which the layout has fewer replicas than are due.
+func (c cluster) adviseVacancy(g control.Group) string {
+	staying := c.count(func(n control.Node) bool { return !n.Leaving })
+	if staying >= g.Due {
+		return "Stop no other node. If the copy does not begin within seconds, a node lacks a disk with space: " +
+			"see dfs disk list, and dfs disk add."
+	}
+	for _, n := range c.Nodes {
+		switch {
+		case n.Expected && n.Connected:
+			return "The data will be copied to " + c.name(n.Node) + " once it has joined. Stop no other node meanwhile."
+		case n.Expected:
+			return fmt.Sprintf("Start %s, which has been admitted but does not run; only if it is lost for good: "+
+				"dfs node replace %d", c.name(n.Node), n.Node)
+		}
+	}
+	return fmt.Sprintf("The cluster has too few nodes. Add one with dfs token create and dfs join, "+
+		"or accept fewer copies: dfs replicas %d", max(staying, 1))
 }
 
 func (c cluster) explainPlanOverdue(f control.Fault) (summary, next string) {

@@ -92,7 +92,7 @@ func groupStateText(g control.Group, replicas int) string {
 	case len(g.Members) < len(g.Nodes):
 		return fmt.Sprintf("%d of %d running", len(g.Members), len(g.Nodes))
 	case g.LacksCopies(replicas):
-		return fmt.Sprintf("%d of %d copies", len(g.Members), min(len(g.Wanted), max(len(g.Nodes), replicas)))
+		return fmt.Sprintf("%d of %d copies", len(g.Members), g.Copies(replicas))
 	case g.HasFiles() && g.Free == 0:
 		return "full"
 	}

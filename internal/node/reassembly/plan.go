@@ -87,7 +87,7 @@ func (p *planner) collect(surveys map[ids.NodeID]datadir.Survey) {
 	former := p.manifest.Layout
 	p.Layout = placement.Layout{
 		Born: former.Born, Replicas: former.Replicas, Forgotten: former.Forgotten, Mark: former.Mark,
-		LastGroup: former.LastGroup, LastMove: former.LastMove,
+		LastGroup: former.LastGroup, LastMove: former.LastMove, Copies: former.MostCopies(),
 	}
 	p.LastNode = slices.Max(append(slices.Collect(maps.Keys(surveys)), p.manifest.Nodes...))
 	p.LastClient = p.manifest.LastClient

@@ -410,14 +410,14 @@ func (c *Controller) plan(ctx context.Context, s *State) error {
 			return err
 		}
 	}
-	if reflect.DeepEqual(s.Plan(c.cfg.Planner), s.Layout) {
+	if reflect.DeepEqual(s.nextLayout(c.cfg.Planner), s.Layout) {
 		return nil
 	}
 	var before, after placement.Layout
 	err := c.updateLayout(ctx, func(l *placement.Layout) error {
 		s, _ := c.current() // at least as recent as l
 		s.Layout = *l
-		*l = s.Plan(c.cfg.Planner)
+		*l = s.nextLayout(c.cfg.Planner)
 		after = *l
 		before = s.Layout
 		return nil

@@ -158,6 +158,14 @@ func (s *State) Plan(planner Planner) placement.Layout {
 	return planner(s.Layout, s.Cluster())
 }
 
+// nextLayout is Plan, but also records placement.Layout.Copies. Any node does that, because the leader may run a
+// release that does not.
+func (s *State) nextLayout(planner Planner) placement.Layout {
+	l := s.Plan(planner)
+	l.Copies = max(l.MostCopies(), s.Layout.MostCopies())
+	return l
+}
+
 // Obsolete returns the registry keys of removed nodes and deleted groups if this node is the
 // leader.
 func (s *State) Obsolete() (keys []string) {

@@ -133,6 +133,7 @@ func (s *State) addStatus(st *control.Status, reports []*groupReport) {
 	}
 	for i, g := range s.Layout.Groups {
 		s.addGroup(st, g, reports[i])
+		st.Groups[len(st.Groups)-1].Due = cluster.Due(s.Layout, g)
 	}
 	for i := range st.Groups {
 		g := &st.Groups[i]

@@ -22,6 +22,7 @@ function groupState(g) {
   if (g.unavailable) return badge('not answering', 'bad');
   if (g.retired) return badge('retired');
   if (size(g.members) < size(g.nodes)) return badge(`${size(g.members)} of ${size(g.nodes)} running`, 'warn');
+  if (serves(g) && size(g.members) < g.due) return badge(`${size(g.members)} of ${g.due} copies`, 'warn');
   return serves(g) && !g.free_bytes ? badge('full', 'bad') : badge('ok', 'good');
 }
 
