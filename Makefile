@@ -279,6 +279,7 @@ soak-s3: prepare
 	$(gotest) -timeout 0 ./internal/backup -run '^TestRandomHistories$$' -args -seeds=2000
 	$(gotest) ./internal/backup/store -run '^TestS3Server$$' -args -pages -server=minio
 	$(gotest) ./internal/backup/store -run '^TestS3Server$$' -args -pages -server=weed
+	$(gotest) -timeout 0 ./tests/faults -run '^TestBackupOnBadDay$$' -args -bad-days=50
 
 soak-dist: dist
 	scripts/reproduce bin/dist

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/time/rate"
 
 	"dfs/internal/api/control"
 	"dfs/internal/api/mountcall"
@@ -107,10 +108,53 @@ func (e *env) openBackup(cmd *cobra.Command, args []string, f archiveFlags) (r *
 		mu.Lock()
 		defer mu.Unlock()
 		r.bar.clear()
+		e.listToThaw(err)
 		e.say("warning: %v", err)
 	}
-	r.Store, err = store.Open(l)
-	return r, err
+	notices := rate.Sometimes{Interval: waitNoticePeriod}
+	waiting := func(err error) {
+		notices.Do(func() {
+			mu.Lock()
+			defer mu.Unlock()
+			r.bar.clear()
+			e.say("%v", err)
+		})
+	}
+	s, err := store.Open(l)
+	if err != nil {
+		return nil, err
+	}
+	r.Store = store.WithPolicy(s, store.Policy{Patience: archive.Patience, Waiting: waiting})
+	return r, nil
+}
+
+// waitNoticePeriod is the least time between two lines that say what a reader of a backup waits for.
+const waitNoticePeriod = 10 * time.Second
+
+// maxShownToThaw is how many archived objects a command lists on a terminal.
+const maxShownToThaw = 10
+
+// listToThaw prints the objects of an archive.ThawError in err, if there is one. If they would flood a
+// terminal, it writes them to a temporary file instead.
+func (e *env) listToThaw(err error) {
+	thaw, ok := errors.AsType[*archive.ThawError](err)
+	if !ok {
+		return
+	}
+	if len(thaw.URLs) > maxShownToThaw && isTerminal(e.stderr) {
+		file, err := os.CreateTemp("", "dfs-thaw-*.txt")
+		if err == nil {
+			_, err = fmt.Fprintln(file, strings.Join(thaw.URLs, "\n"))
+			err = errors.Join(err, file.Close())
+		}
+		if err == nil {
+			e.say("the archived objects are listed in %s", file.Name())
+			return
+		}
+	}
+	for _, url := range thaw.URLs {
+		e.say("archived: %s", url)
+	}
 }
 
 func readIdentities(name string) (format.Identities, error) {
@@ -196,11 +240,17 @@ found with --identity can be ruled out only with --identity.`,
 			known := cmp.Or(r.cluster, &control.Backup{})
 			v, err := r.Verify(cmd.Context(), format.Chain(known.Chain), known.Rounds)
 			r.bar.clear()
-			if err != nil {
+			if v == nil || err != nil && len(v.Problems) == 0 {
 				return err
 			}
+			unchecked := err
+			if unchecked != nil {
+				r.Warn(errs.Wrap(errs.IO, unchecked, "not all objects were checked"))
+				v.Whole = 0
+			}
 			var unreported error
-			if known.Chain != 0 && v.Latest != 0 { // without a cut, the share may not be mounted
+			// Without a cut, the share may not be mounted. And an incomplete check rules nothing out.
+			if known.Chain != 0 && v.Latest != 0 && (unchecked == nil || v.Current != "") {
 				unreported = e.reportVerification(cmd.Context(), known, v, f.data)
 			}
 			if err := e.printAs(f.asJSON, v, describe.Verification(v)); err != nil {
@@ -381,8 +431,9 @@ command. It needs space in $TMPDIR for the backup's metadata, about 1 KiB for ea
 
 If an object is damaged, the command writes all the rest, names the object, and exits with 5. A file that
 had data in it gets the suffix ` + archive.DamagedSuffix + `, and has zeros there. If DIR cannot take a file or one of its
-attributes, the command also writes all the rest, names the file, and exits with 1. If the target goes away,
-the command keeps the files that are complete, names the others, and fails.
+attributes, the command also writes all the rest, names the file, and exits with 1. If the target stays busy
+or goes away, or has archived some objects, the command keeps the files that are complete, names the others,
+and fails.
 
 If calls below PATH had returned by the given time but took effect later, the command names the first moment
 that has them. It then exits with 1, unless those calls were only writes to files that were still open.`,
@@ -406,6 +457,9 @@ that has them. It then exits with 1, unless those calls were only writes to file
 			lag := r.findLag(cmd.Context(), im, at, args[1])
 			result, err := im.Extract(cmd.Context(), args[1], to)
 			r.bar.clear()
+			if result == nil && lag != nil && errs.KindOf(err) == errs.NotFound {
+				return hint.Add(err, "a call that took effect later may have created it; try --at %v", lag.Moment)
+			}
 			if result == nil {
 				return err
 			}
@@ -429,9 +483,13 @@ func (e *env) reportBackupResult(im *archive.Image, r *archive.Result, verb stri
 		return err
 	}
 	switch {
-	case r.Outage != "":
-		err := errs.New(errs.Unavailable, "some files were not written, because the target has gone away: %s", r.Outage)
-		return hint.Add(err, "when the target is back, get the listed paths into another directory")
+	case r.Withheld != nil:
+		err := errs.Wrap(errs.KindOf(r.Withheld), r.Withheld, "some files were not written")
+		advice := "get the listed paths into another directory"
+		if first := hint.Of(err); first != "" {
+			advice = first + "; " + advice
+		}
+		return hint.Add(err, "%s", advice)
 	case len(r.Damage) > 0:
 		if len(r.LostPrograms) > 0 {
 			help += "; lost objects and servers: " + strings.Join(r.LostPrograms, ", ")

@@ -96,6 +96,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	if verdict, ok := err.(verdictError); ok {
 		return verdict.code()
 	}
+	e.listToThaw(err)
 	report(stderr, err)
 	return exitCode(err)
 }

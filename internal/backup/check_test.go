@@ -131,7 +131,7 @@ func TestSharesCoverTheChain(t *testing.T) {
 		want := s.names(share.Chain.Prefix())
 		for range want {
 			var err error
-			share.From, err = archive.Check(t.Context(), s, share)
+			share.From, _, err = archive.Check(t.Context(), s, share)
 			m.must(err)
 		}
 		if got := slices.Sorted(maps.Keys(read)); !slices.Equal(got, want) || s.lists > 0 || share.From.Round != b.Rounds {

@@ -283,7 +283,8 @@ func (c *cluster) sync(full bool) *control.Backup {
 }
 
 func open(s *memStore) *archive.Archive {
-	return &archive.Archive{Store: s, Keys: format.Identities{quickKey{}}, InMemory: true}
+	patient := store.WithPolicy(s, store.Policy{Patience: archive.Patience})
+	return &archive.Archive{Store: patient, Keys: format.Identities{quickKey{}}, InMemory: true}
 }
 
 // receive starts what a restore into the cluster needs.

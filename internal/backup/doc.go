@@ -55,6 +55,10 @@
 //	      up to then with the store alone. After a disaster there is no cluster to ask.
 //	BS7   A run uploads only data that matches the checksum from the application's write. The run
 //	      reports data that does not match.
+//	BS8   Neither a stale listing nor an archived object makes the cluster give up a chain or
+//	      report damage. The exception is an archived round that the cluster has no record of.
+//	BS9   If two copies of a cluster write one chain, no reader mixes their rounds, even in a store
+//	      without conditional writes. A copy whose last round was replaced halts.
 //	BA1   A file is extracted, read or restored with the bytes that it had at the chosen moment,
 //	      or is reported as lost. Missing data never passes for a hole.
 //	BA2   A damaged pack costs only the versions of files, and the streams, that have data in that
@@ -67,6 +71,11 @@
 //	      original admitted.
 //	BA5   If the listing of a chain lacks an object, a reader names the last moment that has all
 //	      of its objects.
+//	BA6   A reader calls an object damaged only if the whole object fails a checksum twice, and
+//	      missing only if the store also denies having it when asked by name. No other answer of
+//	      the store makes a file lost. A stale listing hides no round of a chain that it shows.
+//	BA7   A reader that needs archived objects names all of them in one error. A restore does so
+//	      before it changes the cluster.
 //	BI1   A restore deletes rows only after it has sealed all subgroups and found them unused.
 //	BI2   No subgroup serves restored rows until all subgroups have a complete and durable copy
 //	      from the same attempt at the restore.

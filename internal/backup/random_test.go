@@ -3,6 +3,7 @@ package backup
 import (
 	"flag"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -22,7 +23,8 @@ func stripes(seed uint64) bool { return seed/4%2 == 1 }
 
 // A cluster changes files and discards history, while its uploads are held up and fail, its nodes restart and its
 // shards move. The site is then lost at an arbitrary point. Whatever the backup offers is right, and it offers all
-// that the cluster retained at its last cut (BS1, BS2, BS4, BA1, BI2).
+// that the cluster retained at its last cut (BS1, BS2, BS4, BA1, BI2). In every other history, the store also
+// refuses requests, loses replies and has stale listings (BA6).
 func TestRandomHistories(t *testing.T) {
 	for seed := range uint64(*seeds) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -41,6 +43,12 @@ func testRandomHistory(t *testing.T, seed uint64) {
 		m.change(discardOneIn)
 	}
 	m.startBackup(settings)
+	if seed%2 == 1 {
+		m.store.change(func() {
+			m.store.weather = rand.New(rand.NewPCG(seed, 1))
+			m.store.unconditional = seed%4 == 3
+		})
+	}
 	var cuts []hlc.Timestamp
 	for range 60 {
 		for range m.rng.IntN(8) {

@@ -21,6 +21,7 @@ import (
 	"dfs/internal/backup/archive"
 	"dfs/internal/backup/format"
 	"dfs/internal/backup/intake"
+	"dfs/internal/backup/store"
 	"dfs/internal/fs/contents"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -515,8 +516,10 @@ func TestOldChainIsBeingDeleted(t *testing.T) {
 		expiring := func() *archive.Archive {
 			s := m.store.clone()
 			s.beforeRead = func(name string) error {
-				if strings.HasPrefix(name, old.Prefix()) {
-					return s.Delete(t.Context(), name)
+				if strings.HasPrefix(name, old.RoundPrefix()) {
+					for _, round := range s.names(old.RoundPrefix()) {
+						m.must(s.Delete(t.Context(), round))
+					}
 				}
 				return nil
 			}
@@ -531,29 +534,32 @@ func TestOldChainIsBeingDeleted(t *testing.T) {
 	})
 }
 
-// An object with a bad sector is named, and its copy serves. But the fault may pass, so a restore gives up no file
-// for it. An extraction, which can be repeated, brings back the other files.
+// BA6: an object with a bad sector is named, and its copy serves. But the fault may pass, so no reader calls
+// the object damaged or a file lost. An extraction, which can be repeated, brings back the other files.
 func TestObjectCannotBeRead(t *testing.T) {
 	simulate(t, func(t *testing.T, m *model) {
 		m.fill(4, 100)
 		m.startBackup(settings)
 		m.sync(false)
+		m.fill(2, 100)
+		m.sync(false)
 		s := m.store.clone()
 		for _, bad := range s.names("") {
 			s.beforeRead = func(name string) error {
 				if name == bad {
-					return errs.Wrap(errs.IO, unix.EIO, "read %s", name)
+					return errs.Wrap(errs.IO, store.ErrUnreadable, "read %s", name)
 				}
 				return nil
 			}
-			if v, err := open(s).Verify(t.Context(), 0, 0); err != nil || len(v.Problems) != 1 || !strings.Contains(v.Problems[0], bad) {
+			if v, err := open(s).Verify(t.Context(), 0, 0); !strings.Contains(fmt.Sprint(err), bad) || len(v.Problems) > 0 {
 				t.Errorf("Verify with %s: %+v, %v", bad, v, err)
 			}
 			isPack := strings.Contains(bad, "/data/")
-			if result, err := m.checkExtracted(open(s), 0); err != nil || isPack != (len(result.LostFiles) > 0) {
+			result, err := m.checkExtracted(open(s), 0)
+			if err != nil || isPack != (len(result.Failed) > 0) || len(result.LostFiles)+len(result.Damage) > 0 {
 				t.Errorf("an extraction with %s: %+v, %v", bad, result, err)
 			}
-			if _, _, err := restore(t, open(s), 0); isPack != (err != nil) || isPack && !strings.Contains(hint.Of(err), "move") {
+			if _, _, err := restore(t, open(s), 0); isPack != (err != nil) || isPack && store.Judge(err) != store.Unreadable {
 				t.Errorf("a restore with %s: %v", bad, err)
 			}
 		}

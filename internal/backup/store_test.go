@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -32,13 +33,40 @@ type memStore struct {
 	reads   int
 
 	beforeRead func(name string) error // may be nil
+
+	archived map[string]bool
+	garbled  map[string]bool // the objects whose next download has a wrong byte
+	// unconditional makes Create replace an object.
+	unconditional bool
+	// unlisted has the objects that a stale listing lacks.
+	unlisted map[string]bool
+	// weather, unless it is nil, makes one request in eight fail, loses replies, and makes listings stale.
+	weather *rand.Rand
 }
 
 func newMemStore() *memStore {
-	return &memStore{objects: map[string][]byte{}, written: map[string]time.Time{}, allowed: -1, changed: make(chan struct{})}
+	return &memStore{
+		objects: map[string][]byte{}, written: map[string]time.Time{}, allowed: -1, changed: make(chan struct{}),
+		archived: map[string]bool{}, unlisted: map[string]bool{},
+	}
 }
 
 var errDown = errs.New(errs.IO, "the store is down")
+
+var errBusy = errs.New(errs.Unavailable, "the store is busy")
+
+// strikesLocked reports whether a request meets a fault of s.weather.
+func (s *memStore) strikesLocked() bool { return s.weather != nil && s.weather.IntN(8) == 0 }
+
+// archive archives the objects that exist now, and whose names contain a text.
+func (s *memStore) archive(containing string) {
+	names := s.names(containing)
+	s.change(func() {
+		for _, name := range names {
+			s.archived[name] = true
+		}
+	})
+}
 
 // change runs fn under the lock, and wakes the uploads that wait.
 func (s *memStore) change(fn func()) {
@@ -108,13 +136,18 @@ func (s *memStore) Create(ctx context.Context, name string, data []byte, pace st
 		return tasks.Interrupted(ctx)
 	case s.down:
 		return errDown
-	case exists:
+	case s.strikesLocked():
+		return errBusy
+	case exists && !s.unconditional:
 		return errs.Exists
 	case s.room != 0 && s.usedLocked()+len(data) > s.room:
 		return errs.NoSpace
 	}
 	s.objects[name], s.written[name] = bytes.Clone(data), time.Now()
 	s.allowed, s.creates = max(s.allowed-1, -1), s.creates+1
+	if s.strikesLocked() {
+		return errBusy
+	}
 	return nil
 }
 
@@ -127,7 +160,9 @@ type markedStore struct {
 
 func (s markedStore) Create(ctx context.Context, name string, data []byte, pace store.Pace) error {
 	for _, marker := range s.marker.Names {
-		if found, _ := s.Read(ctx, store.Object{Name: marker}); bytes.Equal(found, s.marker.Contents) {
+		var found []byte
+		s.change(func() { found = s.objects[marker] })
+		if bytes.Equal(found, s.marker.Contents) {
 			return s.memStore.Create(ctx, name, data, pace)
 		}
 	}
@@ -146,21 +181,46 @@ func (s *memStore) Read(_ context.Context, o store.Object) ([]byte, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.reads++
+	if s.strikesLocked() {
+		return nil, errBusy
+	}
+	if s.archived[o.Name] {
+		return nil, errs.Wrap(errs.IO, store.ErrArchived, "read %s", o.Name)
+	}
 	if data, ok := s.objects[o.Name]; ok {
-		return bytes.Clone(data), nil
+		data = bytes.Clone(data)
+		if s.garbled[o.Name] {
+			delete(s.garbled, o.Name)
+			data[len(data)/2]++
+		}
+		return data, nil
 	}
 	return nil, errs.NotFound
 }
 
 func (s *memStore) Prepare(context.Context) error { return nil }
 
-func (s *memStore) Size(_ context.Context, name string) (int64, error) {
+func (s *memStore) Probe(_ context.Context, o store.Object) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if data, ok := s.objects[name]; ok {
-		return int64(len(data)), nil
+	if s.archived[o.Name] {
+		return store.ErrArchived
 	}
-	return 0, errs.NotFound
+	return nil
+}
+
+func (s *memStore) Stat(_ context.Context, name string) (store.Object, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch data, ok := s.objects[name]; {
+	case s.down:
+		return store.Object{}, errDown
+	case s.strikesLocked():
+		return store.Object{}, errBusy
+	case ok:
+		return store.Object{Name: name, Size: int64(len(data)), Written: s.written[name]}, nil
+	}
+	return store.Object{}, errs.NotFound
 }
 
 func (s *memStore) List(_ context.Context, prefix string) (listed []store.Object, _ error) {
@@ -169,8 +229,11 @@ func (s *memStore) List(_ context.Context, prefix string) (listed []store.Object
 	if s.lists++; s.down {
 		return nil, errDown
 	}
+	if s.strikesLocked() {
+		return nil, errBusy
+	}
 	for _, name := range slices.Sorted(maps.Keys(s.objects)) {
-		if strings.HasPrefix(name, prefix) {
+		if strings.HasPrefix(name, prefix) && !s.unlisted[name] && (prefix == "" || !s.strikesLocked()) {
 			listed = append(listed, store.Object{Name: name, Size: int64(len(s.objects[name])), Written: s.written[name]})
 		}
 	}
@@ -194,5 +257,6 @@ func (s *memStore) Delete(_ context.Context, name string) error {
 		return store.ErrLocked
 	}
 	delete(s.objects, name)
+	delete(s.archived, name)
 	return nil
 }

@@ -29,6 +29,11 @@ func (s *unmountedStore) List(ctx context.Context, prefix string) ([]store.Objec
 	return s.memStore.List(ctx, prefix)
 }
 
+func (s *unmountedStore) Stat(ctx context.Context, name string) (store.Object, error) {
+	s.count()
+	return s.memStore.Stat(ctx, name)
+}
+
 func (s *unmountedStore) Read(ctx context.Context, o store.Object) ([]byte, error) {
 	s.count()
 	return s.memStore.Read(ctx, o)
@@ -57,7 +62,7 @@ func TestUnmountedTargetIsNoDamage(t *testing.T) {
 	})
 }
 
-// BA2: a target that hangs during an extraction costs only the files that were not complete yet, and two minutes.
+// BA2: a target that hangs during an extraction costs only the files that were not complete yet, and a few minutes.
 func TestExtractKeepsCompleteFiles(t *testing.T) {
 	simulate(t, func(t *testing.T, m *model) {
 		names := m.fill(4, 100)
@@ -65,8 +70,12 @@ func TestExtractKeepsCompleteFiles(t *testing.T) {
 		m.sync(false)
 		early := m.store.names("/data/")
 		m.write(names[0], 100, m.random(100))
-		added := m.fill(1, 100)[0]
-		m.sync(false)
+		want := []string{"/" + names[0]}
+		for range 6 { // more packs than an extraction tries
+			want = append(want, "/"+m.fill(1, 100)[0])
+			m.sync(false)
+		}
+		slices.Sort(want)
 
 		s := m.store.clone()
 		s.beforeRead = func(name string) error {
@@ -80,7 +89,7 @@ func TestExtractKeepsCompleteFiles(t *testing.T) {
 		began := time.Now()
 		result, err := m.checkExtracted(open(s), 0)
 		m.must(err)
-		if took := time.Since(began); took < time.Minute || took > 2*time.Minute {
+		if took := time.Since(began); took < time.Minute || took > 3*time.Minute {
 			t.Errorf("the extraction has waited for %v", took)
 		}
 		var failed []string
@@ -88,7 +97,7 @@ func TestExtractKeepsCompleteFiles(t *testing.T) {
 			failed = append(failed, f.Path)
 		}
 		slices.Sort(failed)
-		if !slices.Equal(failed, []string{"/" + names[0], "/" + added}) || result.Files != 3 || len(result.Damage) > 0 {
+		if !slices.Equal(failed, want) || result.Files != 3 || len(result.Damage) > 0 {
 			t.Errorf("the result is %+v", result)
 		}
 	})

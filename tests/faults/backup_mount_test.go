@@ -58,17 +58,18 @@ func (m backupMount) checkOutages(server *storetest.Server) {
 		t.Errorf("with a server that hangs, a signal must end a read, and names must stay readable: %q, %v", out, err)
 	}
 	server.Stop()
-	out, _ := m.run(`cat copies/first copies/1 2>&1 || true`)
-	if strings.Count(out, "Input/output error") != 2 || strings.Count(m.logged(), "warning") != 1 {
-		t.Errorf("without a server, cat prints %.200q, and the mount:\n%s", out, m.logged())
-	}
+	read := make(chan error, 1)
+	go func() {
+		_, err := m.run(`cmp copies/first copies/1`)
+		read <- err
+	}()
+	waitFor(t, "the mount to say what it waits for", func() bool { return strings.Contains(m.logged(), "waiting to read") })
 	if err := server.Restart(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	waitFor(t, "the mount to read again", func() bool {
-		_, err := m.run(`cmp copies/first copies/1`)
-		return err == nil
-	})
+	if err := <-read; err != nil {
+		t.Errorf("a read must outlast a restart of the server: %v\n%s", err, m.logged())
+	}
 }
 
 // expectHistory compares directories, and the output of dfs log, with those of the cluster.

@@ -42,7 +42,7 @@ func (p *Proxy) age(e *exchange, request string, page []byte) []byte {
 		recent = slices.DeleteFunc(recent, func(string) bool { return e.toss() })
 	}
 	return editEntries(page, func(key string, entry []byte) []byte {
-		if slices.Contains(recent, key) {
+		if slices.Contains(recent, key) && e.class(key) == Standard { // an archived object is old
 			return nil
 		}
 		return entry

@@ -217,7 +217,7 @@ func (p *Proxy) serve(w http.ResponseWriter, r *http.Request) {
 		reset(w)
 		return
 	}
-	ok := response.StatusCode == http.StatusOK
+	ok := response.StatusCode == http.StatusOK || response.StatusCode == http.StatusPartialContent
 	if ok && e.isDownload() && e.class(e.Key) == Archived {
 		fail(w, http.StatusForbidden, "InvalidObjectState", "The operation is not valid for the object's storage class")
 		return

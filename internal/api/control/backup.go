@@ -86,6 +86,8 @@ type BackupChecked struct {
 	Intact  hlc.Timestamp `json:"intact"`          // the same for its checksum
 	Error   string        `json:"error,omitempty"` // why the check does not get on
 	Stuck   bool          `json:"stuck,omitempty"` // the check keeps failing, although the uploads work
+	// Archived says that Present and Intact do not cover all objects, because some are archived.
+	Archived bool `json:"archived,omitempty"`
 }
 
 // BackupAccess says why a node cannot use the target. The backup stalls if that node comes to lead a group.

@@ -12,18 +12,11 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
-	"dfs/internal/leaf/tasks"
-)
-
-const (
-	// A read that has failed is repeated for readPatience, so that a restore of hours outlasts a restart of the server.
-	// A number of attempts would not do, because each attempt at a server that hangs takes half a minute.
-	readPatience, readPause = time.Minute, 5 * time.Second
 )
 
 // An Archive is a backup that is open for reading. Only Store is required.
 type Archive struct {
-	Store store.Store
+	Store store.Store       // with the Policy for its failures
 	Keys  format.Identities // without them, only Chains and Verify work
 	// Chain, unless it is 0, hides all other chains. UploadedBefore, unless it is zero, hides the
 	// objects that the store has received since then.
@@ -61,29 +54,23 @@ func (a *Archive) warn(err error) {
 // A chain is a chain as far as it has been listed.
 type chain struct {
 	*Archive
-	// impatient means that a read is not repeated while the store is unavailable. A View sets
-	// impatient, because a program is blocked in read(2) meanwhile.
-	impatient bool
-
 	id      format.Chain
 	count   int                     // of rounds, including any that are missing before the last
 	objects map[string]store.Object // the rounds and, after listAll, all others
 	listed  bool                    // listAll has succeeded
+	// witness is the last of the rounds that the store had when the chain was listed, or "". A deletion
+	// of the chain begins with that object.
+	witness string
 	note    note
 	damaged map[string]bool // the objects that Verify has found damaged
 	loaded  survey          // of the rounds that load has read
 	earlier hlc.Timestamp   // the result of wholeInEarlierChain, if no loaded round is whole
 }
 
-// chainIDs returns the chains, the oldest first.
-func (a *Archive) chainIDs(ctx context.Context) (found []format.Chain, _ error) {
-	dirs, err := a.Store.Dirs(ctx)
-	for _, dir := range dirs {
-		if id, ok := format.ParseChain(dir); ok && (a.Chain == 0 || id == a.Chain) {
-			found = append(found, id)
-		}
-	}
-	return found, err
+// chainIDs is ListChains for the chains that the archive shows.
+func (a *Archive) chainIDs(ctx context.Context, known format.Chain) ([]format.Chain, error) {
+	found, err := ListChains(ctx, a.Store, cmp.Or(a.Chain, known))
+	return slices.DeleteFunc(found, func(id format.Chain) bool { return a.Chain != 0 && id != a.Chain }), err
 }
 
 // listChain lists the rounds of a chain.
@@ -100,16 +87,20 @@ func (a *Archive) listChain(ctx context.Context, id format.Chain) (*chain, error
 	for name := range c.objects {
 		if number, ok := id.ParseRoundName(name); ok {
 			c.count = max(c.count, number+1)
+			c.witness = max(c.witness, name)
 		}
 	}
 	// A stray name with a huge number must not make a reader ask for each round before it.
 	c.count = min(c.count, 2*len(c.objects)+windowRequests)
+	if err := c.findLaterRounds(ctx); err != nil {
+		return nil, err
+	}
 	return c, nil
 }
 
-// listChains lists the rounds of all chains, the oldest first.
-func (a *Archive) listChains(ctx context.Context) ([]*chain, error) {
-	found, err := a.chainIDs(ctx)
+// listChains lists the rounds of all chains, the oldest first. known is as for ListChains.
+func (a *Archive) listChains(ctx context.Context, known format.Chain) ([]*chain, error) {
+	found, err := a.chainIDs(ctx, known)
 	chains := make([]*chain, len(found))
 	for i := 0; i < len(found) && err == nil; i++ {
 		chains[i], err = a.listChain(ctx, found[i])
@@ -147,123 +138,10 @@ func (c *chain) listAll(ctx context.Context) error {
 	return nil
 }
 
-// errVanished is the error for an object that was listed and is gone. It must not count as damage.
-// A restore marks the files of a damaged pack as lost for good, but this object may be back once
-// the target is mounted again.
-var errVanished = errs.New(errs.Unavailable,
-	"it has disappeared: its chain has expired, or the target is no longer mounted")
-
-// errBadRead is the error for an object that the store lists but fails to return, as with a bad
-// sector. A reader tries the object's copy. The fault may be temporary, so a restore fails instead
-// of marking files as lost.
-var errBadRead = hint.Add(errs.New(errs.IO, "the store has it, but cannot read it"),
-	"if that persists, move the object out of the target; the command then does without it")
-
-// A decoder checks an object, and returns its contents.
-type decoder[T any] = func(name string, object []byte) (T, error)
-
-// read returns what decode makes of an object. It fails with errs.Corrupt if the object is missing
-// or damaged.
-func read[T any](ctx context.Context, c *chain, name string, decode decoder[T]) (none T, _ error) {
-	o, listed := c.objects[name]
-	// Ask for the object by name before calling it missing. A server may skip names between the
-	// pages of a long listing, and a restore gives up the files of a missing pack.
-	if !listed {
-		found, err := c.Store.List(ctx, name)
-		if err != nil {
-			return none, err
-		}
-		if len(found) == 0 || found[0].Name != name || !c.shows(found[0]) {
-			return none, c.explainAbsence(ctx, name)
-		}
-		o = found[0]
-	}
-	return readListed(ctx, c, o, decode)
-}
-
-// explainAbsence returns the error for an object that the store does not list. If a share is
-// unmounted after the rounds were listed, its mount point lists nothing and reports no error. So
-// the object counts as missing only if its chain is still there. Otherwise the error is
-// errVanished.
-func (c *chain) explainAbsence(ctx context.Context, name string) error {
-	url := c.Store.Location().URL(name)
-	if c.id != 0 && len(c.objects) > 0 {
-		left, err := c.chainIDs(ctx)
-		if err != nil {
-			return err
-		}
-		if !slices.Contains(left, c.id) {
-			return errs.Wrap(errs.Unavailable, errVanished, "%s", url)
-		}
-	}
-	return errs.New(errs.Corrupt, "%s is missing", url)
-}
-
-// readListed is read for an entry of a listing.
-func readListed[T any](ctx context.Context, c *chain, o store.Object, decode decoder[T]) (none T, _ error) {
-	name := o.Name
-	url := c.Store.Location().URL(name)
-	object, err := c.Store.Read(ctx, o)
-	if c.impatient && errs.KindOf(err) == errs.Unavailable {
-		return none, err
-	}
-	deadline := time.Now().Add(readPatience)
-	for errs.KindOf(err) == errs.Unavailable && time.Now().Before(deadline) && tasks.Sleep(ctx, readPause) {
-		object, err = c.Store.Read(ctx, o)
-	}
-	switch errs.KindOf(err) {
-	case errs.OK:
-	case errs.NotFound:
-		return none, errs.Wrap(errs.Unavailable, errVanished, "%s", url)
-	case errs.TooLarge:
-		return none, errs.New(errs.Corrupt, "%s is damaged: it is too large", url)
-	case errs.IO, errs.Unavailable:
-		if found, _ := c.Store.List(ctx, name); len(found) > 0 { // the store answers, so the fault is in this one object
-			return none, errs.Wrap(errs.IO, errBadRead, "%v", err)
-		}
-		return none, err
-	default:
-		return none, err
-	}
-	switch v, err := decode(name, object); errs.KindOf(err) {
-	case errs.OK:
-		return v, nil
-	case errs.Corrupt:
-		return none, errs.Wrap(errs.Corrupt, err, "%s is damaged", url)
-	default:
-		return none, errs.Wrap(errs.KindOf(err), err, "cannot read %s", url)
-	}
-}
-
-// readEither is like read, for an object that is stored twice. It reports damage only if both
-// copies are damaged. If one copy merely cannot be read at present, a later try may still succeed.
-func readEither[T any](ctx context.Context, c *chain, name string, decode decoder[T]) (T, error) {
-	names := format.Copies(name)
-	v, err := read(ctx, c, names[0], decode)
-	if !isProblem(err) {
-		return v, err
-	}
-	v, second := read(ctx, c, names[1], decode)
-	switch {
-	case second == nil:
-		c.warn(errs.Wrap(errs.Corrupt, err, "using its copy"))
-	case isDamage(second) && isDamage(err):
-		return v, errs.New(errs.Corrupt, "%v, and %v", err, second)
-	case isDamage(second):
-		return v, err
-	}
-	return v, second
-}
-
-// isProblem reports whether an error concerns only one object.
-func isProblem(err error) bool { return isDamage(err) || errors.Is(err, errBadRead) }
-
-func isDamage(err error) bool { return errs.KindOf(err) == errs.Corrupt }
-
-// isUnreadable reports whether an error concerns only one chain, so that another chain may still be
+// isUnusable reports whether an error concerns only one chain, so that another chain may still be
 // readable.
-func isUnreadable(err error) bool {
-	return isDamage(err) || errors.Is(err, format.ErrWrongKey) || errs.KindOf(err) == errs.NotSupported
+func isUnusable(err error) bool {
+	return store.Judge(err) == store.Damaged || errors.Is(err, format.ErrWrongKey) || errs.KindOf(err) == errs.NotSupported
 }
 
 // isBeingDeleted reports whether err, from reading the rounds of chains[i], only means that the
@@ -279,7 +157,7 @@ func isBeingDeleted(ctx context.Context, chains []*chain, i int, err error) bool
 	if i < len(chains)-1 {
 		return true
 	}
-	left, _ := chains[i].chainIDs(ctx)
+	left, _ := chains[i].chainIDs(ctx, 0)
 	return slices.ContainsFunc(left, func(id format.Chain) bool { return id < chains[i].id })
 }
 
@@ -300,6 +178,18 @@ func (c *chain) plainRound(ctx context.Context, number int) (format.Round, error
 	return readEither(ctx, c, c.id.RoundName(number), func(name string, object []byte) (format.Round, error) {
 		return format.DecodeRound(name, object, nil)
 	})
+}
+
+// endBound returns a time that is not before the last cut of a chain whose last round is archived. A
+// round is written after its cut, and the first round has no cut.
+func (c *chain) endBound(last int) hlc.Timestamp {
+	var bound hlc.Timestamp
+	for _, name := range format.Copies(c.id.RoundName(last)) {
+		if o, listed := c.objects[name]; listed && last > 0 {
+			bound = max(bound, hlc.FromTime(o.Written.Add(time.Second)), c.idleUntil()) // a server may round down
+		}
+	}
+	return bound
 }
 
 // end returns the last cut of the chain, or 0 if it has none. It decrypts no round, because an old
@@ -337,10 +227,24 @@ func (c *chain) storedRounds(ctx context.Context, t hlc.Timestamp) ([]format.Rou
 		return rounds, err
 	}
 	rounds, err := collect(c.plainRound)
-	if c.Keys == nil || len(rounds) == 0 || c.areAuthentic(ctx, rounds) {
-		return rounds, err
+	if len(rounds) == 0 {
+		return nil, err
 	}
-	rounds, err = collect(c.round)
+	if c.Keys != nil {
+		last, failure := c.round(ctx, len(rounds)-1)
+		switch {
+		case failure == nil && areAuthentic(rounds, last):
+			return rounds, err
+		case store.Judge(failure) == store.Again:
+			return nil, failure
+		}
+		rounds, err = collect(c.round)
+	}
+	for number := 1; number < len(rounds); number++ {
+		if fork := c.checkFollows(number, rounds[number], rounds[number-1]); fork != nil {
+			return rounds[:number], fork
+		}
+	}
 	if errors.Is(err, errs.NotSupported) && len(rounds) > 0 { // an upgrade was finalized
 		err = hint.Add(err, "use the release that made the backup, or a later one; this release can read up to --at %v",
 			cutBefore(rounds, len(rounds)))
@@ -348,9 +252,9 @@ func (c *chain) storedRounds(ctx context.Context, t hlc.Timestamp) ([]format.Rou
 	return rounds, err
 }
 
-// areAuthentic reports whether the first rounds of a chain are those that the cluster has written.
-func (c *chain) areAuthentic(ctx context.Context, rounds []format.Round) bool {
-	last, err := c.round(ctx, len(rounds)-1)
+// areAuthentic reports whether the first rounds of a chain are those that the cluster has written. last
+// is the last of them, after decryption.
+func areAuthentic(rounds []format.Round, last format.Round) bool {
 	want := last.Digest()
 	for _, r := range slices.Backward(rounds) {
 		if r.Digest() != want {
@@ -358,7 +262,19 @@ func (c *chain) areAuthentic(ctx context.Context, rounds []format.Round) bool {
 		}
 		want = r.Previous
 	}
-	return err == nil
+	return true
+}
+
+// checkFollows fails with errs.Corrupt unless the round with a number builds on the round before it.
+//
+// In a store without conditional writes, a copy of the cluster can replace a round on which the
+// original has already built. Applying the later rounds would mix the files of two clusters.
+func (c *chain) checkFollows(number int, r, before format.Round) error {
+	if before.Matches(r.Previous) {
+		return nil
+	}
+	return errs.New(errs.Corrupt, "%s does not build on the round before it, which was replaced, as by a copy of the cluster",
+		c.Store.Location().URL(c.id.RoundName(number)))
 }
 
 // rounds returns the rounds up to the first round whose cut is at or after t. If a round cannot be
@@ -412,6 +328,8 @@ type ChainInfo struct {
 	Gaps   []hlc.Gap     `json:"gaps,omitempty"`
 	Damage string        `json:"damage,omitempty"` // why the moments after Whole lack something
 	Whole  hlc.Timestamp `json:"whole"`            // the last cut up to which the store lists all objects, or 0
+	// Archived says that the rounds must be thawed before they can be read. First, Last and Whole are then 0.
+	Archived bool `json:"archived,omitempty"`
 }
 
 // Chains describes the chains, the oldest first. It fails with errs.NotFound if the store has no backup.
@@ -426,7 +344,14 @@ func (a *Archive) Chains(ctx context.Context) (infos []ChainInfo, _ error) {
 			continue
 		}
 		info := ChainInfo{Name: c.id.String(), Rounds: c.count, Last: cutBefore(rounds, len(rounds))}
-		if err != nil && !isProblem(err) {
+		if store.Judge(err) == store.Archived {
+			if err := c.listAll(ctx); err != nil {
+				return nil, err
+			}
+			infos = append(infos, ChainInfo{Name: info.Name, Rounds: c.count, Bytes: c.bytes(), Archived: true})
+			continue
+		}
+		if err != nil && store.Judge(err) != store.Damaged {
 			return nil, err
 		}
 		if damage := cmp.Or(err, s.flaw, c.missingEnd()); damage != nil {
@@ -454,7 +379,7 @@ func (c *chain) bytes() (sum int64) {
 
 // findChains is listChains, and fails with errs.NotFound if there is none.
 func (a *Archive) findChains(ctx context.Context) ([]*chain, error) {
-	chains, err := a.listChains(ctx)
+	chains, err := a.listChains(ctx, 0)
 	switch target := a.Store.Location().Target; {
 	case err != nil || len(chains) > 0:
 		return chains, err
@@ -462,6 +387,10 @@ func (a *Archive) findChains(ctx context.Context) ([]*chain, error) {
 		return nil, hint.Add(errs.New(errs.NotFound, "there is no chain %v at %s", a.Chain, target),
 			"pass --chain a name from: dfs backup status %s", hint.Quote(target))
 	default:
+		if has, _ := store.Has(ctx, a.Store, format.DescriptorName); has {
+			return nil, hint.Add(errs.New(errs.NotFound, "%s lists no chain", target),
+				"if the backup has only just begun, try again later")
+		}
 		return nil, hint.Add(errs.New(errs.NotFound, "there is no backup at %s", target),
 			"give the target as it was given to dfs backup init")
 	}

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"dfs/internal/backup/store"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/tasks"
 )
@@ -21,8 +22,9 @@ const (
 	// new download. The kernel repeats a failed read, and each repetition would otherwise wait for
 	// the target again.
 	failureMemory = 2 * time.Second
-	// directoryPatience is how long a reader waits for a pack in a directory.
-	directoryPatience = 30 * time.Second
+	// readPatience is the store.Policy.Patience of the downloads. It is shorter than that of a command,
+	// because a program is blocked in read(2) meanwhile.
+	readPatience = 30 * time.Second
 	// maxReported bounds the errors that a packCache remembers to have reported.
 	maxReported = 4096
 )
@@ -84,7 +86,7 @@ func newPackCache(im *Image) *packCache {
 	c.shelf.packs = map[int]*shelvedPack{}
 	c.shelf.dropped = func(number int) { c.setUnread(number, false) }
 	c.ctx, c.cancel = context.WithCancel(context.Background())
-	im.chain.impatient = true
+	im.chain.Archive = im.chain.withStore(store.WithPatience(im.chain.Store, readPatience)).Archive
 	return c
 }
 
@@ -284,6 +286,9 @@ func (c *packCache) download(number int, asked time.Time) ([]byte, error) {
 		return nil, err
 	}
 	p, err := c.fetch(number)
+	if concernsOneObject(err) {
+		return nil, err
+	}
 	if err := c.noteOutcome(err); err != nil {
 		return nil, err
 	}
@@ -295,13 +300,13 @@ func (c *packCache) fetch(number int) (*pack, error) {
 	// A bucket gives up by itself after 30 s without progress, so a slow link needs no deadline. A
 	// directory would keep the reading program waiting for two minutes.
 	if !l.IsDir() {
-		return c.im.tryPack(c.ctx, number)
+		return c.im.readPack(c.ctx, number)
 	}
-	ctx, cancel := context.WithTimeout(c.ctx, directoryPatience)
+	ctx, cancel := context.WithTimeout(c.ctx, readPatience)
 	defer cancel()
-	p, err := c.im.tryPack(ctx, number)
+	p, err := c.im.readPack(ctx, number)
 	if err != nil && ctx.Err() == context.DeadlineExceeded {
-		err = errs.New(errs.Unavailable, "%s has not answered for %v", l.Target, directoryPatience)
+		err = errs.New(errs.Unavailable, "%s has not answered for %v", l.Target, readPatience)
 	}
 	return p, err
 }

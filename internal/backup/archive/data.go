@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 
 	"dfs/internal/backup/format"
+	"dfs/internal/backup/store"
 	"dfs/internal/fs/contents"
 	"dfs/internal/leaf/checksum"
 	"dfs/internal/leaf/errs"
@@ -143,7 +144,7 @@ func (im *Image) readPack(ctx context.Context, number int) (*pack, error) {
 	c := im.chain
 	name := im.packs[number]
 	contents, err := read(ctx, c, name, c.decrypt)
-	if err != nil && !isDamage(err) {
+	if err != nil && store.Judge(err) != store.Damaged {
 		return nil, err
 	}
 	return &pack{url: c.Store.Location().URL(name), contents: contents, damage: err}, nil

@@ -12,6 +12,9 @@
 // know what programs will read, so it keeps a cache of packs (cache.go, shelf.go), and follows
 // the programs that copy a file or a tree (readahead.go).
 //
+// The store repeats requests, and says what an answer means (store.Judge). read.go has the evidence
+// on which a reader calls an object damaged or missing, and thaw.go lists archived objects.
+//
 // # Terms
 //
 //   - The target, or store, is the bucket or directory with the backup. The destination is the

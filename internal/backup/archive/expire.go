@@ -38,7 +38,7 @@ func Expire(
 ) (result Expired, failure error) {
 	a := &Archive{Store: s, Progress: progress}
 	result.Next = hlc.Latest
-	all, err := a.chainIDs(ctx)
+	all, err := a.chainIDs(ctx, current)
 	if err != nil {
 		return result, err
 	}
@@ -51,8 +51,12 @@ func Expire(
 	// backup.
 	checkCurrent := sync.OnceValue(func() error {
 		err := a.checkComplete(ctx, current)
-		if isDamage(err) {
+		if store.Judge(err) == store.Damaged {
 			return errs.Wrap(errs.Corrupt, ErrIncomplete, "%v", err)
+		}
+		if store.Judge(err) == store.Archived {
+			return hint.Add(errs.Wrap(errs.IO, err, "cannot tell whether the current chain is complete"),
+				"make a chain that is not archived with: dfs backup sync --full")
 		}
 		return err
 	})
@@ -115,7 +119,7 @@ func Discard(ctx context.Context, s store.Store, id, current format.Chain, reach
 	if err == nil && end != 0 {
 		err = a.checkComplete(ctx, current)
 	}
-	if end > reached || isDamage(err) {
+	if end > reached || store.Judge(err) == store.Damaged {
 		return ErrNeeded
 	}
 	if err != nil {
@@ -127,10 +131,15 @@ func Discard(ctx context.Context, s store.Store, id, current format.Chain, reach
 // ErrNeeded is an error of Discard.
 var ErrNeeded = errs.New(errs.NotEmpty, "the chain may have moments that no other has")
 
-// intactEnd returns the cut of the last round that can be read. No later moment can be restored anyway.
+// intactEnd returns the cut of the last round that is not damaged. No later moment can be restored
+// anyway. If that round is archived, the result may be later than its cut.
 func (c *chain) intactEnd(ctx context.Context) (hlc.Timestamp, error) {
 	for number := c.count - 1; number >= 0; number-- {
-		if r, err := c.round(ctx, number); !isDamage(err) {
+		switch r, err := c.round(ctx, number); store.Judge(err) {
+		case store.Damaged:
+		case store.Archived:
+			return c.endBound(number), nil
+		default:
 			return max(r.Cut, c.idleUntil()), err
 		}
 	}
@@ -143,7 +152,14 @@ func (c *chain) intactEnd(ctx context.Context) (hlc.Timestamp, error) {
 // Under object lock, newer objects stay locked for longer. So delete removes nothing until the last
 // note or round is unlocked. The parts and packs of an unfinished round may be locked even then.
 func (c *chain) delete(ctx context.Context) error {
-	rounds := slices.Sorted(maps.Keys(c.objects))
+	// The rounds name the objects that a stale listing lacks. They may be damaged or archived.
+	if _, _, err := c.inspect(ctx, hlc.Latest); store.Judge(err) == store.Again {
+		return err
+	}
+	var rounds []string
+	for number := range c.count {
+		rounds = append(rounds, format.Copies(c.id.RoundName(number))...)
+	}
 	if err := c.list(ctx, c.id.Prefix()); err != nil {
 		return err
 	}

@@ -12,6 +12,8 @@ import (
 	"slices"
 	"strings"
 
+	"dfs/internal/backup/format"
+	"dfs/internal/backup/store"
 	"dfs/internal/index"
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
@@ -42,8 +44,8 @@ type Failure struct {
 //
 // Extract overwrites nothing, and a file gets its name only once it is complete. It writes all
 // files that it can, and the result lists the others: those that the backup lacks, those that the
-// destination refuses, the largest ones if the destination fills up, and the incomplete ones if the
-// target goes away after some data has arrived.
+// destination refuses, the largest ones if the destination fills up, and those whose packs the
+// target does not return, provided that some data has arrived.
 //
 // Extract syncs the contents and the names of the files. It fails with errs.NotFound, with
 // errs.Exists, and with errs.Stale if the backup does not have the moment at all. If it fails after
@@ -55,6 +57,7 @@ func (im *Image) Extract(ctx context.Context, name, dir string) (*Result, error)
 		Image: im, then: im.readAt(ids.Namespace, im.At), rules: retain.RulesOf(im.rulesAt(im.At)),
 		result: &Result{At: im.At},
 		wanted: spool{dir: im.chain.TempDir}, failed: map[ids.Ino]error{}, damaged: map[ids.Ino]bool{},
+		doubts: map[ids.Ino]error{},
 	}
 	e.excluded = im.exclusions(im.At)
 	e.receipts.dir = im.chain.TempDir
@@ -97,6 +100,9 @@ type extraction struct {
 	wanted  spool             // the fragments that are not written yet, in buckets by pack
 	failed  map[ids.Ino]error // why an inode cannot be written
 	damaged map[ids.Ino]bool  // the files that lack some data
+	// doubts has the files with data in a pack that the target has not returned, and why. Another pack may have that
+	// data too.
+	doubts map[ids.Ino]error
 
 	largest    largestFiles // among the files that have data in the stage; see room.go
 	noEviction bool         // giving up files has not made room; see withRoom
@@ -316,42 +322,106 @@ func (e *extraction) want(file sizedFile, f fragment) {
 	e.wanted.add(packBucket(f.spans[0].blob.pack), f.append(record))
 }
 
-// writeData reads the packs that have wanted fragments. A fragment whose span is damaged moves to
+// outageAfter is how many packs in a row the target may fail to return in time, before an extraction
+// gives up the rest. That many downloads are under way together, so their waits do not add up. One pack
+// would not do, because a server may fail for only one object.
+const outageAfter = windowBytes / format.PackBytes
+
+// writeData reads the packs that have wanted fragments. A fragment whose span cannot be used moves to
 // the bucket of its next span, so the loop runs until no bucket is left.
 func (e *extraction) writeData(ctx context.Context) error {
+	type outcome struct {
+		pack *pack
+		err  error
+	}
+	var w withheld
 	for e.wanted.buckets.Len() > 0 {
 		var numbers []int
 		e.wanted.buckets.Each(func(bucket []byte, _ *segment) { numbers = append(numbers, uint32At(bucket, 0)) })
-		get := func(ctx context.Context, i int) (*pack, error) {
-			p, err := e.tryPack(ctx, numbers[i])
-			if err != nil {
-				return nil, outage{err}
-			}
-			return p, nil
+		get := func(ctx context.Context, i int) (outcome, error) {
+			p, err := e.readPack(ctx, numbers[i])
+			return outcome{p, err}, ctx.Err()
 		}
-		err := inOrder(ctx, len(numbers), e.sizesOf(numbers), get, func(i int, p *pack) error {
+		err := inOrder(ctx, len(numbers), e.sizesOf(numbers), get, func(i int, o outcome) error {
+			w.note(e.packs[numbers[i]], o.err)
+			if w.inARow == outageAfter {
+				return errEnough
+			}
 			return e.wanted.take(packBucket(numbers[i]), func(records []byte) error {
-				e.writeRecords(records, p)
+				if o.err != nil {
+					e.skipRecords(records, o.err)
+				} else {
+					e.writeRecords(records, o.pack)
+				}
 				return ctx.Err()
 			})
 		})
-		if _, ok := errors.AsType[outage](err); ok && ctx.Err() == nil && e.written > 0 {
-			e.result.Outage = err.Error()
-			return e.giveUpWanted()
+		if err == errEnough {
+			err = e.giveUpWanted()
 		}
 		if err != nil {
 			return err
 		}
 	}
+	return w.report(e)
+}
+
+// withheld describes the packs that the target has not returned.
+type withheld struct {
+	first    error
+	archived []string
+	inARow   int // of the last packs whose error means store.Again
+}
+
+// note records the result of a download. err may be nil.
+func (w *withheld) note(name string, err error) {
+	w.first = cmp.Or(w.first, err)
+	switch store.Judge(err) {
+	case store.Again:
+		w.inARow++
+	case store.Archived:
+		w.archived = append(w.archived, name)
+	default:
+		w.inARow = 0
+	}
+}
+
+// report adds the cause to the result of an extraction, if the packs have cost a file. If no data at all
+// has arrived, report returns the cause instead.
+func (w *withheld) report(e *extraction) error {
+	isCost := func(err error) bool { return errors.As(err, new(notDownloaded)) }
+	if !slices.ContainsFunc(slices.Collect(maps.Values(e.failed)), isCost) {
+		return nil
+	}
+	err := cmp.Or(e.chain.thawError(w.archived, false), w.first)
+	if e.written == 0 {
+		return err
+	}
+	e.result.Withheld = err
+	e.result.Outage = err.Error()
 	return nil
 }
 
-// An outage is an error of the target as a whole.
-type outage struct{ error }
+// A notDownloaded is why a file is not written although the backup may have all of its data.
+type notDownloaded struct{ error }
 
-func (o outage) Unwrap() error { return o.error }
+var errTargetGone = notDownloaded{errs.New(errs.Unavailable, "the target is not available")}
 
-var errNotDownloaded = errs.New(errs.Unavailable, "the target has gone away")
+// skipRecords is writeRecords for a pack that the target has not returned. The pack may be intact, so
+// its files are not lost, and get no zeros (BA6).
+func (e *extraction) skipRecords(records []byte, cause error) {
+	for file, fragments := range decodeWanted(records) {
+		e.doubts[file.ino] = notDownloaded{cause}
+		for _, f := range fragments {
+			if len(f.spans) > 1 {
+				f.spans = f.spans[1:]
+				e.want(file, f)
+			} else if e.failed[file.ino] == nil {
+				e.giveUp(file.ino, e.doubts[file.ino])
+			}
+		}
+	}
+}
 
 // giveUpWanted gives up the files that still lack a fragment, so that the extraction can finish
 // with the complete files. Failing altogether would delete those too, and the target may be a dying
@@ -362,7 +432,7 @@ func (e *extraction) giveUpWanted() error {
 		err := e.wanted.take(bucket, func(records []byte) error {
 			for file := range decodeWanted(records) {
 				if e.failed[file.ino] == nil {
-					e.giveUp(file.ino, errNotDownloaded)
+					e.giveUp(file.ino, errTargetGone)
 				}
 			}
 			return nil
@@ -414,6 +484,8 @@ func (e *extraction) writeFragments(file sizedFile, fragments []fragment, p *pac
 		case damage != nil && len(f.spans) > 1:
 			f.spans = f.spans[1:]
 			e.want(file, f)
+		case damage != nil && e.doubts[file.ino] != nil:
+			return e.doubts[file.ino]
 		case damage != nil:
 			e.noteDamage(file.ino, damage)
 		default:

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 
+	"dfs/internal/backup/store"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -13,7 +14,7 @@ import (
 
 // Load reads the rows that a moment needs, or the latest moment if at is 0. The caller must close the result. Load
 // fails with errs.Future or errs.BeforeBeginning if the backup does not reach at, with errs.Corrupt if both
-// copies of an object are damaged, and with format.ErrWrongKey.
+// copies of an object are damaged, with format.ErrWrongKey, and with a ThawError.
 func (a *Archive) Load(ctx context.Context, at hlc.Timestamp) (*Image, error) {
 	chains, err := a.candidates(ctx, at)
 	if err != nil {
@@ -27,7 +28,14 @@ func (a *Archive) Load(ctx context.Context, at hlc.Timestamp) (*Image, error) {
 			im.Alternative = chains[i+1].id
 			im.successors = chains[i+1:]
 		}
-		if !isUnreadable(err) {
+		if store.Judge(err) == store.Archived {
+			err = listForThawing(ctx, err, c)
+			if i+1 < len(chains) {
+				err = hint.Add(err, "%s; or try a later chain, with --chain %v", hint.Of(err), chains[i+1].id)
+			}
+			return nil, err
+		}
+		if !isUnusable(err) {
 			if err == nil && failure != nil {
 				a.warn(errs.Wrap(errs.KindOf(failure), failure, "using a later chain"))
 			}
@@ -56,11 +64,17 @@ func (a *Archive) candidates(ctx context.Context, at hlc.Timestamp) (found []*ch
 		// moment, so keep it as a candidate, and let load report the error. But a damaged old chain
 		// must not hide the latest moment of its successor, so for that question the chain ends
 		// where the successor begins.
-		if isUnreadable(err) {
-			end = hlc.Latest
+		isArchived := store.Judge(err) == store.Archived
+		if isUnusable(err) || isArchived {
 			err = nil
-			if i+1 < len(chains) && at == 0 {
+			switch hasSuccessor := i+1 < len(chains); {
+			case isArchived && c.count == 1: // the first round has no cut
+			case hasSuccessor && at == 0:
 				end = hlc.Timestamp(chains[i+1].id)
+			case hasSuccessor && isArchived:
+				end = c.endBound(c.count - 1)
+			default:
+				end = hlc.Latest
 			}
 		}
 		switch {
@@ -93,12 +107,15 @@ func (a *Archive) candidates(ctx context.Context, at hlc.Timestamp) (found []*ch
 
 func (c *chain) load(ctx context.Context, at hlc.Timestamp) (_ *Image, err error) {
 	rounds, s, err := c.inspect(ctx, cmp.Or(at, hlc.Latest))
-	if s.whole == 0 && isDamage(cmp.Or(err, s.flaw)) {
+	if s.whole == 0 && store.Judge(cmp.Or(err, s.flaw)) == store.Damaged {
 		c.earlier = c.wholeInEarlierChain(ctx, cmp.Or(at, hlc.Latest))
 	}
 	c.loaded = s
 	if err != nil {
 		return nil, c.withIntactHint(err, cutBefore(rounds, len(rounds)))
+	}
+	if c.note.archived != "" && cutBefore(rounds, len(rounds)) == c.idleUntil() { // its name proves nothing
+		return nil, errs.Wrap(errs.IO, store.ErrArchived, "read %s", c.Store.Location().URL(c.note.archived))
 	}
 	if cutBefore(rounds, len(rounds)) < max(at, 1) {
 		return nil, errs.New(errs.NotFound, "the chain %s is being deleted", c.Store.Location().URL(c.id.String()))
@@ -143,7 +160,7 @@ func (c *chain) withIntactHint(err error, intact hlc.Timestamp) error {
 	// c.loaded comes from the listing, in which an altered object looks intact. So c.loaded.whole
 	// may be too late.
 	whole := cmp.Or(min(c.loaded.whole, intact), c.earlier)
-	if !isDamage(err) {
+	if store.Judge(err) != store.Damaged {
 		return err
 	}
 	if intact != 0 {

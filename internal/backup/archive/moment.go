@@ -1,8 +1,6 @@
 package archive
 
 import (
-	"context"
-	"errors"
 	"slices"
 
 	"dfs/internal/fs/contents"
@@ -119,26 +117,4 @@ func (im *Image) eachFragment(f file, off, length int64, fn func(fragment) bool)
 		return more
 	})
 	return err
-}
-
-// tryPack is like readPack, but fails only if the whole target is unavailable. Any other error,
-// such as a bad sector or an object in cold storage, counts as damage of this pack, so that the
-// other files can still be read.
-//
-// Extract and View use tryPack, because the user can simply try again. A restore must not use it:
-// the files of the pack would be lost for good in the restored cluster.
-func (im *Image) tryPack(ctx context.Context, number int) (*pack, error) {
-	p, err := im.readPack(ctx, number)
-	vanished := errors.Is(err, errVanished)
-	if err == nil || errs.KindOf(err) == errs.Unavailable && !vanished {
-		return p, err
-	}
-	c := im.chain
-	if _, probe := c.round(ctx, 0); probe != nil {
-		return nil, err
-	}
-	if vanished {
-		err = errs.New(errs.Corrupt, "%s is missing", c.Store.Location().URL(im.packs[number]))
-	}
-	return &pack{damage: err}, nil
 }

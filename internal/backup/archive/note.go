@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"dfs/internal/backup/format"
+	"dfs/internal/backup/store"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 )
@@ -15,26 +16,31 @@ type note struct {
 	rounds int
 	cut    hlc.Timestamp
 	damage error // why a later note could not be used, or nil
+	// archived is the name of the note if the note is archived. rounds and cut are then from that name.
+	archived string
 }
 
-// fetchNote sets c.note. An idle cluster replaces its notes all the time, so fetchNote starts over
-// if a listed note disappears.
-func (c *chain) fetchNote(ctx context.Context) error {
-	const attempts = 12
-	err := errVanished
-	for i := 0; i < attempts && errors.Is(err, errVanished); i++ {
+// fetchNote sets c.note. An idle cluster replaces its notes all the time, so fetchNote lists the notes
+// again if all listed notes have disappeared. If that persists, the listing is stale, and a later
+// round has made the notes unnecessary.
+func (c *chain) fetchNote(ctx context.Context) (err error) {
+	const listings = 12
+	for range listings {
 		c.note, err = c.readNote(ctx)
+		if store.Judge(err) != store.Gone {
+			return err
+		}
 	}
-	return err
+	return nil
 }
 
-func (c *chain) readNote(ctx context.Context) (n note, _ error) {
+func (c *chain) readNote(ctx context.Context) (n note, gone error) {
 	listed, err := c.Store.List(ctx, c.id.NotePrefix())
 	if err != nil {
 		return n, err
 	}
 	for _, o := range slices.Backward(listed) {
-		rounds, ok := c.id.ParseNoteName(o.Name)
+		rounds, cut, ok := c.id.ParseNoteName(o.Name)
 		if !ok || !c.shows(o) {
 			continue
 		}
@@ -44,15 +50,21 @@ func (c *chain) readNote(ctx context.Context) (n note, _ error) {
 		if errors.Is(err, format.ErrWrongKey) {
 			return n, nil
 		}
-		if isProblem(err) || errs.KindOf(err) == errs.NotSupported {
+		switch meaning := store.Judge(err); {
+		case meaning == store.Gone:
+			gone = err
+			continue
+		case meaning == store.Damaged || meaning == store.Unreadable || errs.KindOf(err) == errs.NotSupported:
 			n.damage = err
 			continue
+		case meaning == store.Archived:
+			return note{rounds: rounds, cut: cut, damage: n.damage, archived: o.Name}, nil
 		}
 		n.rounds = rounds
 		n.cut = r.Cut
 		return n, err
 	}
-	return n, nil
+	return n, gone
 }
 
 // idleUntil returns the cut up to which nothing has changed since the last listed round, or 0.

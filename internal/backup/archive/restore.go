@@ -68,7 +68,9 @@ type Result struct {
 
 	// Only Extract sets these fields.
 	Failed []Failure `json:"failed,omitempty"`
-	Outage string    `json:"outage,omitempty"` // the error of a target that has gone away; Failed lists the incomplete files
+	Outage string    `json:"outage,omitempty"` // why the target has not returned some packs; Failed lists the incomplete files
+	// Withheld is the error of Outage, with its hint. It is a ThawError if any pack is archived.
+	Withheld error `json:"-"`
 }
 
 func (r *Result) addDamage(err error) {
@@ -81,8 +83,9 @@ func (r *Result) addDamage(err error) {
 // image is of no further use. Damaged packs do not make Restore fail: the result lists them, and the files that
 // need them are lost in the cluster (BA2).
 //
-// Restore leaves the cluster as it is if the image lacks a part of that moment (errs.Stale), or does not fit
-// (NoRoomError). After a later failure, the cluster waits for another Restore, or until the restore is called off.
+// Restore leaves the cluster as it is if the image lacks a part of that moment (errs.Stale), needs archived packs
+// (ThawError), or does not fit (NoRoomError). After a later failure, the cluster waits for another Restore, or until the
+// restore is called off.
 func (im *Image) Restore(ctx context.Context, to Cluster) (*Result, error) {
 	if err := im.prepare(ctx); err != nil {
 		return nil, err
@@ -134,6 +137,9 @@ type lostExtent struct {
 
 func (r *restore) run(ctx context.Context) error {
 	packs, err := r.findNeeds(ctx, 0)
+	if err == nil {
+		err = checkThawed(ctx, r.Image, packs)
+	}
 	if err == nil {
 		r.owner, err = r.chooseOwners(ctx, packs)
 	}

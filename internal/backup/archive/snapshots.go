@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"dfs/internal/backup/store"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -81,21 +82,33 @@ func (im *Image) snapshots() ([]Snapshot, error) {
 
 // Snapshots returns the snapshots of all chains, the oldest first, including those that the cluster has deleted.
 //
-// If a chain is damaged or has another key, Snapshots returns what it has found in the rest of the backup together with
-// that error.
-func (a *Archive) Snapshots(ctx context.Context) (_ []Snapshot, unreadable error) {
+// If a chain is damaged, is archived or has another key, Snapshots returns what it has found in the rest of the backup
+// together with that error.
+func (a *Archive) Snapshots(ctx context.Context) ([]Snapshot, error) {
+	found, archived, err := a.findSnapshots(ctx)
+	if len(archived) > 0 {
+		err = listForThawing(ctx, err, archived...)
+	}
+	return found, err
+}
+
+// findSnapshots is Snapshots, but returns the archived chains instead of a ThawError, which takes long to make.
+func (a *Archive) findSnapshots(ctx context.Context) (_ []Snapshot, archived []*chain, unreadable error) {
 	chains, err := a.candidates(ctx, 1)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	byTime := map[hlc.Timestamp]Snapshot{}
 	for i, c := range chains {
 		found, end, err := c.snapshots(ctx)
 		switch {
-		case isUnreadable(err):
+		case store.Judge(err) == store.Archived:
+			archived = append(archived, c)
+			unreadable = err
+		case isUnusable(err):
 			unreadable = cmp.Or(unreadable, err)
 		case err != nil && !isBeingDeleted(ctx, chains, i, err):
-			return nil, err
+			return nil, nil, err
 		}
 		// If this chain reaches past a known snapshot and lacks it, the cluster has deleted the
 		// snapshot. Mark all of them. The next loop replaces the snapshots that this chain has.
@@ -110,7 +123,7 @@ func (a *Archive) Snapshots(ctx context.Context) (_ []Snapshot, unreadable error
 			byTime[s.At] = s
 		}
 	}
-	return oldestFirst(byTime), unreadable
+	return oldestFirst(byTime), archived, unreadable
 }
 
 // snapshots returns the snapshots of a chain up to its last cut that can be read, and that cut.
@@ -135,7 +148,7 @@ var ErrNoSnapshot = errs.New(errs.NotFound, "the backup has no such snapshot")
 // snapshots, and then renamed snapshots. It fails with errs.Invalid if the best of those classes
 // has more than one.
 func (a *Archive) FindSnapshot(ctx context.Context, name string) (hlc.Timestamp, error) {
-	all, unreadable := a.Snapshots(ctx)
+	all, archived, unreadable := a.findSnapshots(ctx)
 	var existing, deleted, renamed []hlc.Timestamp
 	for _, s := range all {
 		switch {
@@ -163,6 +176,9 @@ func (a *Archive) FindSnapshot(ctx context.Context, name string) (hlc.Timestamp,
 			a.warn(errs.New(errs.Exists, "other snapshots have had the name %q too; see: dfs backup snapshots", name))
 		}
 		return times[0], nil
+	}
+	if len(archived) > 0 {
+		return 0, listForThawing(ctx, unreadable, archived...)
 	}
 	return 0, cmp.Or(unreadable, ErrNoSnapshot)
 }

@@ -43,10 +43,13 @@ type Verification struct {
 // A chain whose last rounds were deleted can look like a shorter, intact chain. So a caller that
 // can ask the cluster passes the current chain and its number of rounds. Other callers pass 0 for
 // both.
+//
+// If an object is archived or unreadable, Verify checks the others, and returns the result together
+// with an error. That is a ThawError if any object is archived.
 func (a *Archive) Verify(ctx context.Context, current format.Chain, rounds int) (*Verification, error) {
-	chains, err := a.listChains(ctx)
+	chains, err := a.listChains(ctx, current)
 	if err == nil && rounds == 0 && len(chains) == 0 {
-		_, err = a.findChains(ctx)
+		chains, err = a.findChains(ctx)
 	}
 	if err != nil {
 		return nil, err
@@ -80,7 +83,7 @@ func (a *Archive) Verify(ctx context.Context, current format.Chain, rounds int) 
 	// yet, and Verify must not accept it.
 	newest := len(chains) - 1
 	for ; newest > 0; newest-- {
-		if end, err := chains[newest].end(ctx); end != 0 || isProblem(err) {
+		if end, err := chains[newest].end(ctx); end != 0 || concernsOneObject(err) {
 			break
 		} else if err != nil {
 			return nil, err
@@ -118,23 +121,53 @@ func (a *Archive) Verify(ctx context.Context, current format.Chain, rounds int) 
 		}
 		// A damaged note does not go into v.Current, which calls for a full backup. The cluster
 		// replaces its notes anyway.
-		if c.note.damage != nil {
+		if c.note.damage != nil && !v.skips("", c.note.damage) {
 			v.Problems = append(v.Problems, c.note.damage.Error())
 		}
+		if c.note.archived != "" {
+			v.archived = append(v.archived, c.note.archived)
+		}
 	}
-	return &v.Verification, err
+	if err != nil {
+		return nil, err
+	}
+	return &v.Verification, cmp.Or(a.thawError(v.archived, false), v.unreadable)
 }
 
 type verifier struct {
 	Verification
 	total int64 // bytes of all chains
+
+	archived   []string // the objects that could not be checked for that reason
+	unreadable error    // of the first object that could not be checked for another reason
+}
+
+// concernsOneObject reports whether the error of a read leaves the other objects readable.
+func concernsOneObject(err error) bool {
+	meaning := store.Judge(err)
+	return meaning == store.Damaged || meaning == store.Archived || meaning == store.Unreadable
+}
+
+// skips reports whether the error of a read means that the object could not be checked, and notes that.
+func (v *verifier) skips(name string, err error) bool {
+	switch store.Judge(err) {
+	case store.Archived:
+		v.archived = append(v.archived, name)
+	case store.Unreadable:
+		v.unreadable = cmp.Or(v.unreadable, err)
+	default:
+		return false
+	}
+	return true
 }
 
 // hasExpired reports whether the cluster has begun to delete a chain since it was listed.
 func (c *chain) hasExpired(ctx context.Context) bool {
-	name := c.id.RoundName(c.count - 1)
-	listed, err := c.Store.List(ctx, name)
-	return err == nil && len(listed) == 0
+	if c.witness == "" {
+		return false
+	}
+	stays, err := store.Has(ctx, c.Store, c.witness)
+	return err == nil && !stays
 }
 
 // A check decodes an object.
@@ -149,7 +182,7 @@ func (v *verifier) check(ctx context.Context, c *chain, checks []check, size int
 		_, err = read(ctx, c, checks[i].name, func(name string, object []byte) (any, error) {
 			return nil, checks[i].decode(name, object)
 		})
-		if isProblem(err) {
+		if concernsOneObject(err) {
 			return err, nil
 		}
 		return nil, err
@@ -162,6 +195,9 @@ func (v *verifier) check(ctx context.Context, c *chain, checks []check, size int
 
 // count notes that an object has been checked. damage is nil if the object is intact.
 func (v *verifier) count(c *chain, name string, damage error) {
+	if v.skips(name, damage) {
+		return
+	}
 	if damage != nil {
 		v.Problems = append(v.Problems, damage.Error())
 		c.damaged[name] = true
@@ -178,9 +214,15 @@ func (v *verifier) verifyChain(ctx context.Context, c *chain, complete int) erro
 	for number := range copies {
 		for i, name := range format.Copies(c.id.RoundName(number)) {
 			if _, listed := c.objects[name]; !listed && i > 0 && number == c.count-1 && number >= complete {
-				c.warn(errs.New(errs.NotFound, "%s is missing, as it is if the cluster has not finished that round",
-					c.Store.Location().URL(name)))
-				continue
+				_, found, err := c.find(ctx, name)
+				if err != nil {
+					return err
+				}
+				if !found {
+					c.warn(errs.New(errs.NotFound, "%s is missing, as it is if the cluster has not finished that round",
+						c.Store.Location().URL(name)))
+					continue
+				}
 			}
 			checks = append(checks, check{name, func(name string, object []byte) (err error) {
 				copies[number][i], err = c.decodeRound(name, object)
@@ -188,8 +230,16 @@ func (v *verifier) verifyChain(ctx context.Context, c *chain, complete int) erro
 			}})
 		}
 	}
+	archivedBefore := len(v.archived)
 	if err := v.check(ctx, c, checks, roundSize); err != nil {
 		return err
+	}
+	if len(v.archived) > archivedBefore { // an archived round hides the names of its objects
+		archived, err := c.allArchived(ctx)
+		if err != nil {
+			return err
+		}
+		v.archived = append(v.archived, archived...)
 	}
 	var parts, packs []check
 	end := c.idleUntil()
@@ -201,7 +251,15 @@ func (v *verifier) verifyChain(ctx context.Context, c *chain, complete int) erro
 		}
 		end = max(end, r.Cut)
 		if r.Shards != 0 && len(readable) == number {
-			readable = append(readable, r)
+			var fork error
+			if number > 0 {
+				fork = c.checkFollows(number, r, readable[number-1])
+			}
+			if fork != nil {
+				v.Problems = append(v.Problems, fork.Error())
+			} else {
+				readable = append(readable, r)
+			}
 		}
 		for _, run := range r.Runs {
 			for n := range run.Parts {
@@ -215,6 +273,9 @@ func (v *verifier) verifyChain(ctx context.Context, c *chain, complete int) erro
 		}
 	}
 	v.Latest = max(v.Latest, end)
+	if err := c.findUnlisted(ctx, readable); err != nil {
+		return err
+	}
 	defer v.noteWhole(c, readable) // once the damaged objects are known
 	if err := v.check(ctx, c, parts, partSize); err != nil {
 		return err
@@ -254,8 +315,12 @@ func (v *verifier) verifyImage(ctx context.Context, c *chain, end hlc.Timestamp,
 	quiet.Warn = nil
 	c.Archive = &quiet
 	im, err := c.load(ctx, end)
-	if isProblem(err) {
-		v.Problems = append(v.Problems, fmt.Sprintf("%s cannot be restored to its end: %v", url, err))
+	if concernsOneObject(err) {
+		if store.Judge(err) == store.Damaged {
+			v.Problems = append(v.Problems, fmt.Sprintf("%s cannot be restored to its end: %v", url, err))
+		} else if len(v.archived) == 0 {
+			v.unreadable = cmp.Or(v.unreadable, err)
+		}
 		return v.check(ctx, c, packs, format.PackBytes)
 	} else if err != nil {
 		return err
@@ -290,7 +355,7 @@ func (v *verifier) verifyPacks(ctx context.Context, im *Image, packs []check) er
 	c := im.chain
 	get := func(ctx context.Context, number int) (*pack, error) {
 		p, err := im.readPack(ctx, number)
-		if isProblem(err) {
+		if concernsOneObject(err) {
 			return &pack{damage: err}, nil
 		}
 		return p, err

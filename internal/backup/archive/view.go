@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"dfs/internal/backup/format"
+	"dfs/internal/backup/store"
 	"dfs/internal/fs/contents"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -37,6 +38,7 @@ type View struct {
 	im    *Image
 	packs *packCache
 	ahead *readAhead
+	thaws *thawReporter
 }
 
 // View indexes all rows of the image. The caller must close the result before the image, and must not use the image in
@@ -63,6 +65,7 @@ func (im *Image) View(ctx context.Context) (*View, error) {
 	return &View{
 		At: im.At, Born: im.Born, Shards: im.Shards, Index: im.x, Retained: im.retained(snapshots),
 		Snapshots: snapshots, Earlier: earlier, im: im, packs: packs, ahead: newReadAhead(im, packs),
+		thaws: newThawReporter(im),
 	}, nil
 }
 
@@ -205,11 +208,21 @@ func (v *View) ReadFile(ctx context.Context, ino ids.Ino, at hlc.Timestamp, off 
 	case errs.Interrupted:
 		return 0, err
 	default:
-		if v.packs.isNews(err) {
-			path, _ := pathOf(v.ReadAt(ids.Namespace, at), ino)
-			v.im.chain.warn(errs.Wrap(errs.IO, err, "cannot read %q", path))
-		}
+		v.explain(ctx, f, err)
 		return 0, errs.Wrap(errs.Lost, err, "read the backup")
+	}
+}
+
+// explain tells Archive.Warn why a read has failed, unless it has done so before.
+func (v *View) explain(ctx context.Context, f file, err error) {
+	warn := func(err error) {
+		path, _ := pathOf(v.ReadAt(ids.Namespace, f.at), f.ino)
+		v.im.chain.warn(errs.Wrap(errs.IO, err, "cannot read %q", path))
+	}
+	if store.Judge(err) == store.Archived {
+		v.thaws.report(ctx, f, err, warn)
+	} else if v.packs.isNews(err) {
+		warn(err)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"dfs/internal/backup/format"
+	"dfs/internal/backup/store"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
@@ -27,7 +28,7 @@ type survey struct {
 	torn bool
 }
 
-// survey compares rounds with the listing. It reads nothing, and requires listAll.
+// survey compares rounds with the listing. It reads nothing, and requires listAll and findUnlisted.
 func (c *chain) survey(rounds []format.Round) (s survey) {
 	inARow := 0
 	for _, r := range rounds {
@@ -73,14 +74,17 @@ func (c *chain) findFlaw(run format.Run) error {
 	return nil
 }
 
-// inspect returns the rounds up to t, and their survey. If a round is damaged or cannot be read,
+// inspect returns the rounds up to t, and their survey. If a round is damaged,
 // inspect returns that error together with the results for the earlier rounds.
 func (c *chain) inspect(ctx context.Context, t hlc.Timestamp) ([]format.Round, survey, error) {
 	rounds, failure := c.rounds(ctx, t)
-	if failure != nil && !isProblem(failure) {
+	if failure != nil && store.Judge(failure) != store.Damaged {
 		return nil, survey{}, failure
 	}
 	if err := c.listAll(ctx); err != nil {
+		return nil, survey{}, err
+	}
+	if err := c.findUnlisted(ctx, rounds); err != nil {
 		return nil, survey{}, err
 	}
 	return rounds, c.survey(rounds), failure
@@ -98,7 +102,7 @@ func (c *chain) missingEnd() error {
 // wholeInEarlierChain returns the last whole moment up to t of the nearest earlier chain that has one, or 0. The result
 // serves only for a hint, so a chain that cannot be read does not count.
 func (c *chain) wholeInEarlierChain(ctx context.Context, t hlc.Timestamp) hlc.Timestamp {
-	all, _ := c.chainIDs(ctx)
+	all, _ := c.chainIDs(ctx, 0)
 	for _, id := range slices.Backward(all) {
 		if id >= c.id {
 			continue
@@ -115,9 +119,9 @@ func (c *chain) wholeInEarlierChain(ctx context.Context, t hlc.Timestamp) hlc.Ti
 	return 0
 }
 
-// preferWhole drops the first candidate for a moment if that chain lacks an object, and the next
-// chain is just as good. The next chain must lack nothing up to the moment, and its first cut must
-// not be later than the moment. Otherwise it may have only thinned history there.
+// preferWhole drops the first candidate for a moment if that chain lacks an object or is archived, and
+// the next chain is just as good. The next chain must lack nothing up to the moment, and its first cut
+// must not be later than the moment. Otherwise it may have only thinned history there.
 func preferWhole(ctx context.Context, chains []*chain, at hlc.Timestamp) []*chain {
 	if len(chains) < 2 || at < hlc.Timestamp(chains[1].id) {
 		return chains
@@ -126,8 +130,8 @@ func preferWhole(ctx context.Context, chains []*chain, at hlc.Timestamp) []*chai
 	if successor.whole < at || firstCut(rounds) > at {
 		return chains
 	}
-	_, first, _ := chains[0].inspect(ctx, at)
-	if first.flaw != nil {
+	_, first, err := chains[0].inspect(ctx, at)
+	if first.flaw != nil || store.Judge(err) == store.Archived {
 		return chains[1:]
 	}
 	return chains

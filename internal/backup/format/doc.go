@@ -6,8 +6,9 @@
 //	CHAIN/idle/NUMBER-CUT         an idle note: a Round which says that nothing has changed since the last one
 //	CHAIN/rows/RUN-NUMBER         a Part of a run: versions of rows, and where their data is
 //	CHAIN/data/RUN-NUMBER         a pack of a run: the data of files and streams
+//	CHAIN/next                    the name of the chain that has followed
 //
-// All objects but the packs and the notes are stored twice, the second time with the suffix
+// The descriptor, the rounds and the parts are stored twice, the second time with the suffix
 // "_copy". Each round builds on the earlier rounds, so the loss of one round or part would cost all
 // later moments of the chain. The loss of a pack costs only the data in that pack.
 //

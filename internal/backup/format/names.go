@@ -39,6 +39,10 @@ func ParseChain(text string) (c Chain, ok bool) {
 // Prefix returns what the names of the chain's objects begin with.
 func (c Chain) Prefix() string { return c.String() + "/" }
 
+// NextName returns the name of the object that names the chain's successor. Its contents are the
+// successor's String. It is only a hint for a reader whose listing is stale, and needs no checksum.
+func (c Chain) NextName() string { return c.Prefix() + "next" }
+
 // RoundPrefix returns what the names of the chain's rounds begin with.
 func (c Chain) RoundPrefix() string { return c.Prefix() + "rounds/" }
 
@@ -61,11 +65,10 @@ func (c Chain) NoteName(rounds int, cut hlc.Timestamp) string {
 	return fmt.Sprintf("%s%010d-%019d", c.NotePrefix(), rounds, int64(cut))
 }
 
-// ParseNoteName returns the number of rounds in the name of an idle note.
-func (c Chain) ParseNoteName(name string) (rounds int, ok bool) {
-	var cut int64
-	_, err := fmt.Sscanf(strings.TrimPrefix(name, c.NotePrefix()), "%d-%d", &rounds, &cut)
-	return rounds, err == nil && rounds > 0 && cut > 0 && c.NoteName(rounds, hlc.Timestamp(cut)) == name
+// ParseNoteName is the inverse of NoteName.
+func (c Chain) ParseNoteName(name string) (rounds int, cut hlc.Timestamp, ok bool) {
+	_, err := fmt.Sscanf(strings.TrimPrefix(name, c.NotePrefix()), "%d-%d", &rounds, (*int64)(&cut))
+	return rounds, cut, err == nil && rounds > 0 && cut > 0 && c.NoteName(rounds, cut) == name
 }
 
 // PartPrefix returns what the names of the chain's parts begin with.

@@ -81,6 +81,22 @@ func (r Round) Digest() string {
 	return fmt.Sprintf("%x", sha256.Sum256(plain))
 }
 
+// Matches reports whether r is the round with a digest, as far as this release can tell.
+//
+// Matches disregards DataFormat. During an upgrade, two coordinators may differ in that field of the
+// same round, and a store without conditional writes keeps whichever upload arrives last.
+func (r Round) Matches(digest string) bool {
+	if digest == "" || r.DataFormat > dataformat.Current || r.Digest() == digest {
+		return true
+	}
+	for r.DataFormat = dataformat.First; r.DataFormat <= dataformat.Current+1; r.DataFormat++ {
+		if r.Digest() == digest {
+			return true
+		}
+	}
+	return false
+}
+
 // A storedRound has the round twice. Readers without a private key, such as the cluster itself, use
 // the plain form. Readers with a key also require the encrypted form to match. An attacker who can
 // write to the store can alter the plain form, but cannot forge the encrypted form without knowing

@@ -8,7 +8,6 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/backup/archive"
 	"dfs/internal/backup/store"
-	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 )
 
@@ -57,9 +56,12 @@ type Pass struct {
 	Complete hlc.Timestamp    `json:"complete,omitempty"` // when the last complete pass began
 }
 
-func (c Check) status() control.BackupChecked {
+// status describes the check. skipped is State.Skipped.
+func (c Check) status(skipped hlc.Timestamp) control.BackupChecked {
+	isPartial := func(p Pass) bool { return p.Complete != 0 && skipped >= p.Complete }
 	return control.BackupChecked{
 		Present: c.Presence.Complete, Intact: c.Contents.Complete, Error: c.Error, Stuck: c.Failures >= stuckSteps,
+		Archived: isPartial(c.Presence) || isPartial(c.Contents),
 	}
 }
 
@@ -95,11 +97,11 @@ func (s *Shipper) check(ctx context.Context, v *view) (next hlc.Timestamp, _ err
 	result.Last = s.now()
 	result.Error = ""
 	result.Failures = 0
-	err := s.checkShares(ctx, v.state, seen, &result)
-	switch errs.KindOf(err) {
-	case errs.OK:
+	skipped, err := s.checkShares(ctx, v.state, seen, &result)
+	switch store.Judge(err) {
+	case store.OK:
 		result.Damage = ""
-	case errs.Corrupt:
+	case store.Damaged:
 		result.Damage = err.Error()
 	default:
 		result.Error = err.Error()
@@ -110,47 +112,58 @@ func (s *Shipper) check(ctx context.Context, v *view) (next hlc.Timestamp, _ err
 	if result.Damage != "" && result.Damage != seen.Check.Damage {
 		s.cfg.Logger.Warn("the backup is damaged", "err", err)
 	}
-	return hlc.Latest, s.updateChain(ctx, seen.ID, func(_ *State, c *Chain) error {
+	return hlc.Latest, s.updateChain(ctx, seen.ID, func(state *State, c *Chain) error {
 		if c.Check != seen.Check {
 			return errSuperseded
 		}
 		c.Check = result
+		if skipped {
+			state.Skipped = result.Last
+		}
 		return nil
 	})
 }
 
-// checkShares advances both passes of a check.
-func (s *Shipper) checkShares(ctx context.Context, state *State, c *Chain, check *Check) error {
+// checkShares advances both passes of a check. skipped is as for archive.Check.
+func (s *Shipper) checkShares(ctx context.Context, state *State, c *Chain, check *Check) (skipped bool, _ error) {
 	target, err := s.open(state.BackupSettings)
 	if err != nil {
-		return err
+		return false, err
 	}
-	share := archive.Share{Chain: c.ID, Rounds: c.Rounds, Budget: presenceObjects * archive.ObjectCost}
-	err = check.Presence.step(ctx, target, share, check.Last)
+	// Archiving a damaged object does not repair it.
+	share := archive.Share{
+		Chain: c.ID, Rounds: c.Rounds, Budget: presenceObjects * archive.ObjectCost, Insist: check.Damage != "",
+	}
+	skipped, err = check.Presence.step(ctx, target, share, check.Last)
 	share.Budget = state.downloadBudget(c)
 	share.Download = true
 	if err == nil && share.Budget > 0 {
-		err = check.Contents.step(ctx, target, share, check.Last)
+		var more bool
+		more, err = check.Contents.step(ctx, target, share, check.Last)
+		skipped = skipped || more
 	}
 	// Every object is missing while the target is not mounted. Report damage only if the descriptor
 	// is still there.
-	if errs.KindOf(err) == errs.Corrupt {
-		return cmp.Or(s.checkTarget(ctx, state), err)
+	if store.Judge(err) == store.Damaged {
+		err = cmp.Or(s.checkTarget(ctx, state), err)
 	}
-	return err
+	return skipped, err
 }
 
 // step checks the next share of a pass. share.Rounds is how many rounds the chain has now.
-func (p *Pass) step(ctx context.Context, target store.Store, share archive.Share, now hlc.Timestamp) (err error) {
+func (p *Pass) step(
+	ctx context.Context, target store.Store, share archive.Share, now hlc.Timestamp,
+) (skipped bool, err error) {
 	if p.Rounds == 0 {
 		p.Rounds = share.Rounds
 		p.Began = now
+		share.Insist = false // a pass that has found damage is under way
 	}
 	share.From = p.Next
 	share.Rounds = p.Rounds
-	p.Next, err = archive.Check(ctx, target, share)
+	p.Next, skipped, err = archive.Check(ctx, target, share)
 	if p.Next.Round == p.Rounds {
 		*p = Pass{Complete: p.Began}
 	}
-	return err
+	return skipped, err
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"reflect"
 	"time"
 
 	"dfs/internal/api/control"
@@ -12,6 +11,7 @@ import (
 	"dfs/internal/backup/format"
 	"dfs/internal/backup/store"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/retention"
 )
@@ -93,6 +93,7 @@ func (s *Shipper) advance(ctx context.Context, v *view, seen *Chain) error {
 		s.cfg.Logger.Warn("the backup failed", "err", failure)
 	} else if failure == nil && complete && seen.Cut == 0 && round.Cut != 0 {
 		s.cfg.Logger.Info("completed a full backup", "chain", seen.ID.String(), "cut", round.Cut)
+		s.linkPredecessor(ctx, v.state, seen.ID)
 	}
 	return s.updateChain(ctx, seen.ID, func(state *State, c *Chain) error {
 		switch _, isComplete := c.Round(s.cfg.Shards); {
@@ -119,6 +120,15 @@ func (s *Shipper) advance(ctx context.Context, v *view, seen *Chain) error {
 	})
 }
 
+// linkPredecessor stores the name of a chain in the chain that it follows, if there is one; see
+// format.Chain.NextName. A failure must not hold up the backup, because the object is only a hint.
+func (s *Shipper) linkPredecessor(ctx context.Context, state *State, id format.Chain) {
+	target, err := s.target(state)
+	if current := state.Chains[0].ID; err == nil && current != id {
+		_ = target.Create(ctx, current.NextName(), []byte(id.String()), nil)
+	}
+}
+
 // errChainLost is in the error for a chain from which no further moment could be restored.
 var errChainLost = errs.New(errs.Lost, "beginning a full backup")
 
@@ -126,7 +136,8 @@ var errChainLost = errs.New(errs.Lost, "beginning a full backup")
 //
 // It fails with errOtherCluster if the store has a later chain than the cluster knows of. Such a
 // chain comes from a copy of this cluster, as from cloned disks, and readers could restore the
-// copy's files instead of this cluster's.
+// copy's files instead of this cluster's. It also fails so if the last round is not the one that this
+// cluster has written. In a store without conditional writes, a copy may have replaced that round.
 //
 // It fails with errChainLost if the first or the last round is missing, because no later moment
 // could be restored. The first round is the oldest object of the chain. So it is the first to go if
@@ -141,27 +152,49 @@ func (s *Shipper) checkChain(ctx context.Context, state *State, c *Chain) error 
 		return err
 	}
 	for _, dir := range dirs {
-		if id, ok := format.ParseChain(dir); ok && id > state.Newest {
+		id, isChain := format.ParseChain(dir)
+		if !isChain || id <= state.Newest {
+			continue
+		}
+		switch exists, err := archive.HasChain(ctx, target, id); {
+		case err != nil:
+			return err
+		case exists:
 			return errs.Wrap(errs.Exists, errOtherCluster, "%s was begun by a copy of this cluster", target.Location().URL(dir))
 		}
 	}
 	if c.Rounds == 0 {
 		return nil
 	}
-	for _, name := range []string{c.ID.RoundName(0), c.ID.RoundName(c.Rounds - 1)} {
-		if _, err := target.Read(ctx, store.Object{Name: name}); err == nil {
-			continue
-		}
-		if copies, err := target.List(ctx, name); err != nil {
+	last := c.ID.RoundName(c.Rounds - 1)
+	for _, name := range []string{c.ID.RoundName(0), last} {
+		exists, err := hasEither(ctx, target, name)
+		if err != nil {
 			return err
-		} else if len(copies) == 0 {
-			// A share that has just been unmounted lists nothing either. The chain counts as lost only
+		}
+		if !exists {
+			// A share that has just been unmounted has no objects either. The chain counts as lost only
 			// if the descriptor is still there.
 			lost := errs.Wrap(errs.Lost, errChainLost, "%s is missing", target.Location().URL(name))
 			return cmp.Or(s.checkTarget(ctx, state), lost)
 		}
 	}
-	return nil
+	_, err = findRound(ctx, target, last, c.Digest)
+	if meaning := store.Judge(err); meaning == store.Archived || meaning == store.Unreadable {
+		return nil
+	}
+	return err
+}
+
+// hasEither reports whether a store has a copy of an object that is stored twice.
+func hasEither(ctx context.Context, target store.Store, name string) (exists bool, err error) {
+	for _, stored := range format.Copies(name) {
+		exists, err = store.Has(ctx, target, stored)
+		if exists || err != nil {
+			break
+		}
+	}
+	return exists, err
 }
 
 // writeRound stores a round under each of names. Finding an identical round there is no error: an
@@ -181,18 +214,28 @@ func (s *Shipper) writeRound(ctx context.Context, state *State, round format.Rou
 	if err != nil {
 		return err
 	}
-	// An S3 server may ignore the condition of Create and overwrite the object, so look first. A
-	// directory always honours the condition, and looking would mean reading the names of all
-	// rounds.
-	if !target.Location().IsDir() {
-		if err := checkSameRound(ctx, target, name, round); err != nil {
+	// A server without conditional writes would replace an object, so look first. Two copies of a
+	// cluster may still both find the name free, and checkChain then halts the copy that has lost.
+	digest := round.Digest()
+	var free []string
+	for _, stored := range names {
+		found, err := findRound(ctx, target, stored, digest)
+		if store.Judge(err) == store.Archived {
+			// The round may be months old, if the cluster was started from old disks. Building on
+			// the round would be a guess, whereas a new chain is safe.
+			return errs.Wrap(errs.Lost, errChainLost, "cannot tell who has written an archived round: %v", err)
+		}
+		if err != nil {
 			return err
 		}
+		if !found {
+			free = append(free, stored)
+		}
 	}
-	for _, stored := range names {
+	for _, stored := range free {
 		err := target.Create(ctx, stored, object, nil)
 		if errs.KindOf(err) == errs.Exists {
-			err = checkSameRound(ctx, target, stored, round)
+			_, err = findRound(ctx, target, stored, digest)
 		}
 		if err != nil {
 			return err
@@ -201,22 +244,29 @@ func (s *Shipper) writeRound(ctx context.Context, state *State, round format.Rou
 	return nil
 }
 
-// checkSameRound fails with errOtherCluster if the store has another round under a name.
-func checkSameRound(ctx context.Context, target store.Store, name string, round format.Round) error {
-	listed, err := target.List(ctx, name)
-	if err != nil || len(listed) == 0 {
-		return err
+// findRound reports whether the store has an object with a name. It fails with errOtherCluster if that
+// object is a round with another digest.
+func findRound(ctx context.Context, target store.Store, name, digest string) (found bool, _ error) {
+	o, err := store.Find(ctx, target, name)
+	var object []byte
+	if err == nil {
+		object, err = target.Read(ctx, o)
 	}
-	object, err := target.Read(ctx, listed[0])
-	if err != nil {
-		return err
+	var round format.Round
+	if err == nil {
+		round, err = format.DecodeRound(name, object, nil)
 	}
-	// A damaged object is no evidence of another cluster. Readers use the other copy, and dfs
-	// backup verify reports the damage.
-	if found, err := format.DecodeRound(name, object, nil); err == nil && !reflect.DeepEqual(found, round) {
-		return errWrittenByCopy(target, name)
+	switch meaning := store.Judge(err); {
+	case meaning == store.Gone:
+		return false, nil
+	case meaning == store.Damaged:
+		// A damaged object is no evidence of another cluster. Readers use the other copy, and dfs
+		// backup verify reports the damage.
+		return true, nil
+	case meaning == store.OK && !round.Matches(digest):
+		return true, errWrittenByCopy(target, name)
 	}
-	return nil
+	return true, err
 }
 
 func errWrittenByCopy(target store.Store, name string) error {
@@ -274,7 +324,7 @@ func (s *Shipper) expireOnce(ctx context.Context, state *State, known expiry) ex
 	case errors.Is(err, archive.ErrIncomplete) && s.checkTarget(ctx, state) == nil:
 		_, _ = s.ReportDamage(ctx, control.BackupDamage{Chain: hlc.Timestamp(current), Problem: err.Error()})
 	case err != nil:
-		problem = err.Error()
+		problem = hint.Text(err)
 	}
 	if problem != state.ExpireError && ctx.Err() == nil {
 		_ = s.update(ctx, state.Created, func(state *State) error { // if this fails, the next expireOnce tries again

@@ -7,7 +7,6 @@ import (
 
 	"dfs/internal/backup/format"
 	"dfs/internal/backup/store"
-	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace/retain"
@@ -67,7 +66,10 @@ func (s *Shipper) noteIdle(ctx context.Context, state *State, c *Chain, round fo
 	// copy's files. An idle cluster writes no round that could collide with that round, so it has
 	// to look.
 	next := c.ID.RoundName(c.Rounds)
-	if _, err := target.Read(ctx, store.Object{Name: next}); err == nil {
+	switch exists, err := store.Has(ctx, target, next); {
+	case err != nil:
+		return Note{}, err
+	case exists:
 		return Note{}, errWrittenByCopy(target, next)
 	}
 	if state.isLocked(c) && c.Stored >= max(state.Wanted, state.Latest) {
@@ -81,7 +83,7 @@ func (s *Shipper) noteIdle(ctx context.Context, state *State, c *Chain, round fo
 	// Keep the previous note. A reader, or a program that copies the target, may have just listed
 	// that note and be about to read it.
 	err = s.deleteNotes(ctx, state, c, c.Stored)
-	return Note{Stored: true, Locked: err != nil && errs.KindOf(err) != errs.Unavailable}, nil
+	return Note{Stored: true, Locked: err != nil && store.Judge(err) != store.Again}, nil
 }
 
 // deleteNotes deletes the notes before a cut, unless the store has lately refused a deletion. It

@@ -104,6 +104,10 @@ func (s *Shipper) Status() *control.Backup {
 // now returns a time that is not before any timestamp that the node has seen.
 func (s *Shipper) now() hlc.Timestamp { return max(s.cfg.Now(), s.cfg.Router.Clock()) }
 
+// patience is the store.Policy.Patience of a node. It is short, so that the status shows an outage soon.
+// A failed attempt costs little, because the next attempt resumes the upload.
+const patience = 10 * time.Second
+
 // open returns the store of a target.
 func (s *Shipper) open(settings control.BackupSettings) (store.Store, error) {
 	s.mu.Lock()
@@ -114,7 +118,7 @@ func (s *Shipper) open(settings control.BackupSettings) (store.Store, error) {
 		if err != nil {
 			return nil, err
 		}
-		s.store = opened
+		s.store = store.WithPolicy(opened, store.Policy{Patience: patience})
 	}
 	return s.store, nil
 }

@@ -58,6 +58,9 @@ type State struct {
 	GivenUp   *control.BackupGivenUp `json:"given_up,omitempty"` // why Newest was given up, or nil
 	Leftovers []Leftover             `json:"leftovers,omitempty"`
 
+	// Skipped is when a step of the scheduled check has last skipped an archived object.
+	Skipped hlc.Timestamp `json:"skipped,omitempty"`
+
 	Halted      string              `json:"halted,omitempty"` // why the cluster has stopped writing for good
 	Lost        string              `json:"lost,omitempty"`   // why no chain has a cut any more
 	ExpireError string              `json:"expire_error,omitempty"`
@@ -428,7 +431,8 @@ func (c *Chain) recordDamage(d control.BackupDamage) {
 // mayExpire reports whether the earlier chains may be deleted (BS5). While the current chain is
 // incomplete or damaged, an earlier chain may be the only usable backup, however old it is.
 func (s *State) mayExpire() bool {
-	return s.Chains[0].Cut != 0 && s.Chains[0].damage() == "" && s.Halted == ""
+	c := s.Chains[0]
+	return c.Cut != 0 && c.damage() == "" && c.Check.Error == "" && s.Halted == ""
 }
 
 // Chain returns a chain that is being written, or nil. s may be nil.
@@ -469,7 +473,7 @@ func (s *State) Status(now hlc.Timestamp, nodes []ids.NodeID, stored int64) *con
 				b.Age = max(0, time.Duration(now-c.Cut))
 			}
 			b.NeedsOldKey = c.ID < s.Rekeyed
-			b.Checked = c.Check.status()
+			b.Checked = c.Check.status(s.Skipped)
 			b.Damage = c.damage()
 			b.Damaged = b.Damage != ""
 		}

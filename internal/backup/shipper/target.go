@@ -2,6 +2,7 @@ package shipper
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/backup/archive"
 	"dfs/internal/backup/format"
 	"dfs/internal/backup/store"
 	"dfs/internal/leaf/errs"
@@ -39,35 +41,38 @@ func (s *Shipper) claimTarget(ctx context.Context, settings control.BackupSettin
 	if d, err = s.readOwnDescriptor(ctx, target); errs.KindOf(err) == errs.NotFound {
 		d, err = s.createDescriptor(ctx, target)
 	}
-	if errs.KindOf(err) == errs.Corrupt {
+	switch store.Judge(err) {
+	case store.OK:
+		return d, repairDescriptor(ctx, target, d)
+	case store.Damaged:
 		return d, hint.Add(err, emptyHint)
-	} else if err != nil {
-		return d, err
+	case store.Archived:
+		return d, hint.Add(err, "thaw that object, which says whose target this is, or %s", emptyHint)
 	}
-	return d, repairDescriptor(ctx, target, d)
+	return d, err
 }
 
 // createDescriptor stores the first copy of a new descriptor.
 func (s *Shipper) createDescriptor(ctx context.Context, target store.Store) (d format.Descriptor, _ error) {
-	dirs, err := target.Dirs(ctx)
+	chains, err := archive.ListChains(ctx, target, 0)
 	if err != nil {
 		return d, err
 	}
-	for _, dir := range dirs {
-		// The chain may be another cluster's backup. This cluster would take it for an old chain of
-		// its own, and delete it on expiry.
-		if _, isChain := format.ParseChain(dir); isChain {
-			l := target.Location()
-			err := errs.New(errs.Exists, "%s has a backup, but %s is missing", l.Target, l.URL(format.DescriptorName))
-			return d, hint.Add(err, emptyHint)
-		}
+	// A chain may be another cluster's backup. This cluster would take it for an old chain of its
+	// own, and delete it on expiry.
+	if len(chains) > 0 {
+		l := target.Location()
+		err := errs.New(errs.Exists, "%s has a backup, but %s is missing", l.Target, l.URL(format.DescriptorName))
+		return d, hint.Add(err, emptyHint)
 	}
 	d = s.cfg.Cluster()
 	d.ID = rand.Text()
-	if err = target.Create(ctx, format.DescriptorName, d.Encode(), nil); errs.KindOf(err) == errs.Exists {
-		return s.readOwnDescriptor(ctx, target) // another cluster may have been faster
+	if err = target.Create(ctx, format.DescriptorName, d.Encode(), nil); err != nil && errs.KindOf(err) != errs.Exists {
+		return d, err
 	}
-	return d, err
+	// Another cluster may have been faster. In a store without conditional writes, the slower cluster
+	// wins instead, and the faster one learns of that from checkTarget before its next round.
+	return s.readOwnDescriptor(ctx, target)
 }
 
 // repairDescriptor replaces the copies of a descriptor that are missing or damaged, as far as object lock allows.
@@ -75,14 +80,16 @@ func repairDescriptor(ctx context.Context, target store.Store, d format.Descript
 	want := d.Encode()
 	for _, name := range format.Copies(format.DescriptorName) {
 		object, err := target.Read(ctx, store.Object{Name: name})
-		switch kind := errs.KindOf(err); {
-		case kind == errs.OK && bytes.Equal(object, want):
+		switch meaning := store.Judge(err); {
+		case meaning == store.OK && bytes.Equal(object, want), meaning == store.Archived:
 			continue
-		case kind == errs.OK || kind == errs.IO || kind == errs.TooLarge:
+		case meaning == store.OK && name == format.DescriptorName && isDescriptor(object):
+			return errs.Wrap(errs.Exists, errOtherCluster, "%s has just been replaced", target.Location().URL(name))
+		case meaning == store.OK || meaning == store.Damaged || meaning == store.Unreadable:
 			// If the damaged copy cannot be deleted, the other copy serves, and dfs backup verify
 			// reports the damage.
 			_ = target.Delete(ctx, name)
-		case kind != errs.NotFound:
+		case meaning != store.Gone:
 			return err
 		}
 		if err := target.Create(ctx, name, want, nil); err != nil && errs.KindOf(err) != errs.Exists {
@@ -90,6 +97,11 @@ func repairDescriptor(ctx context.Context, target store.Store, d format.Descript
 		}
 	}
 	return nil
+}
+
+func isDescriptor(object []byte) bool {
+	_, err := format.DecodeDescriptor(object)
+	return err == nil
 }
 
 // repairTarget rewrites the descriptor of a backup, provided that the target is certainly the right
@@ -104,9 +116,9 @@ func (s *Shipper) repairTarget(ctx context.Context, state *State) error {
 		return err
 	}
 	if err = s.checkTarget(ctx, state); lacksDescriptor(err) {
-		dirs, listErr := target.Dirs(ctx)
-		isEmptyBucket := listErr == nil && len(dirs) == 0 && !target.Location().IsDir()
-		if isEmptyBucket || slices.Contains(dirs, state.Chains[0].ID.String()) {
+		chains, listErr := archive.ListChains(ctx, target, state.Chains[0].ID)
+		isEmptyBucket := listErr == nil && len(chains) == 0 && !target.Location().IsDir()
+		if isEmptyBucket || slices.Contains(chains, state.Chains[0].ID) {
 			err = nil
 		}
 	}
@@ -122,29 +134,34 @@ func lacksDescriptor(err error) bool {
 }
 
 // readDescriptor returns the first intact copy of a target's descriptor, and its name. It fails with
-// errs.NotFound if there is no copy.
+// errs.NotFound if there is no copy, and with errs.Corrupt only if no copy may be intact.
 func readDescriptor(ctx context.Context, target store.Store) (d format.Descriptor, url string, _ error) {
-	listed, err := target.List(ctx, format.DescriptorName) // unlike a Read by name, List sees past an S3 delete marker
-	if err != nil {
-		return d, "", err
-	}
-	failure := errs.New(errs.NotFound, "%s is missing", target.Location().URL(format.DescriptorName))
-	for _, o := range listed {
-		if !slices.Contains(format.Copies(format.DescriptorName), o.Name) {
+	var doubt, damage error
+	for _, name := range format.Copies(format.DescriptorName) {
+		o, err := store.Find(ctx, target, name)
+		if store.Judge(err) == store.Gone {
 			continue
 		}
-		object, err := target.Read(ctx, o)
 		if err != nil {
-			failure = err
-			continue
+			return d, "", err
 		}
-		url = target.Location().URL(o.Name)
-		if d, err = format.DecodeDescriptor(object); err == nil {
-			return d, url, nil
+		url = target.Location().URL(name)
+		object, err := target.Read(ctx, o)
+		if err == nil {
+			d, err = format.DecodeDescriptor(object)
+			if err == nil {
+				return d, url, nil
+			}
+			err = errs.Wrap(errs.KindOf(err), err, "cannot use %s", url)
 		}
-		failure = errs.Wrap(errs.KindOf(err), err, "cannot use %s", url)
+		if meaning := store.Judge(err); meaning == store.Damaged || meaning == store.Gone {
+			damage = err
+		} else {
+			doubt = cmp.Or(doubt, err)
+		}
 	}
-	return d, "", failure
+	missing := errs.New(errs.NotFound, "%s is missing", target.Location().URL(format.DescriptorName))
+	return d, "", cmp.Or(doubt, damage, missing)
 }
 
 // readOwnDescriptor is readDescriptor, and fails with errOtherCluster unless the target belongs to this cluster.
@@ -160,12 +177,18 @@ func (s *Shipper) readOwnDescriptor(ctx context.Context, target store.Store) (fo
 
 // checkTarget fails unless this node can read the target, and the target has the very descriptor
 // with which the backup began; see format.Descriptor.ID.
+//
+// An archived descriptor passes. The name of a bucket always leads to the same bucket, and no other
+// cluster can claim a target whose descriptor it cannot read.
 func (s *Shipper) checkTarget(ctx context.Context, state *State) error {
 	target, err := s.open(state.BackupSettings)
 	if err != nil {
 		return err
 	}
 	d, err := s.readOwnDescriptor(ctx, target)
+	if store.Judge(err) == store.Archived {
+		return nil
+	}
 	if err == nil && d != state.Descriptor {
 		return errs.Wrap(errs.Invalid, store.ErrNoMarker, "%s", state.Target)
 	}

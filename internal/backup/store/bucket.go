@@ -1,15 +1,18 @@
 package store
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/md5"
 	"encoding/base64"
 	"io"
+	"net/http"
 	"net/url"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/minio/minio-go/v7"
@@ -28,10 +31,17 @@ type bucket struct {
 	location Location
 	server   *url.URL
 	name     string
-	prefix   string // of all keys; empty, or with a slash at its end
-	patience time.Duration
-	backoff  time.Duration // before the second attempt
+	prefix   string        // of all keys; empty, or with a slash at its end
+	silence  time.Duration // see watch
+	policy   Policy
 	threads  threads
+	*connection
+}
+
+// A connection is the state that the results of WithPolicy share with their original.
+type connection struct {
+	answered      atomic.Bool // the server has answered a request
+	unconditional atomic.Bool // the server has refused If-None-Match
 
 	mu       sync.Mutex
 	current  *session // nil until the settings have been read
@@ -48,11 +58,11 @@ func openBucket(l Location) (*bucket, error) {
 		return nil, err
 	}
 	b := &bucket{
-		location: l,
-		server:   server,
-		patience: 30 * time.Second,
-		backoff:  250 * time.Millisecond,
-		threads:  newThreads(),
+		location:   l,
+		server:     server,
+		silence:    30 * time.Second,
+		connection: &connection{},
+		threads:    newThreads(),
 	}
 	b.name, b.prefix, _ = strings.Cut(path+"/", "/")
 	return b, nil
@@ -68,26 +78,18 @@ func (b *bucket) Create(ctx context.Context, name string, data []byte, pace Pace
 	if err := checkName(b.location, name); err != nil {
 		return err
 	}
-	// Object lock requires the header Content-MD5. The request's signature covers that header, so
-	// the data needs no SHA-256 as well.
-	sum := md5.Sum(data)
-	digest := base64.StdEncoding.EncodeToString(sum[:])
-	options := minio.PutObjectOptions{DisableContentSha256: true}
-	options.SetMatchETagExcept("*")
-
 	var written *minio.UploadInfo
-	return b.do(ctx, "write "+b.location.URL(name), func(c *call, s *session) error {
+	return b.do(ctx, "write "+b.location.URL(name), func(ctx context.Context, s *session) error {
 		if written == nil {
 			// Check that the bucket exists, because SeaweedFS would create a missing bucket on
 			// upload, without object lock. The access policy may forbid this check, so a 4xx error
 			// does not stop the upload.
-			if exists, err := s.BucketExists(c, b.name); err == nil && !exists {
+			if exists, err := s.BucketExists(ctx, b.name); err == nil && !exists {
 				return b.missing()
 			} else if err != nil && responseOf(err).StatusCode/100 != 4 {
 				return err
 			}
-			body := &pacedReader{call: c, pace: pace, rest: data}
-			info, err := s.PutObject(c, b.name, b.prefix+name, body, int64(len(data)), digest, "", options)
+			info, err := b.put(ctx, s, name, data, pace)
 			if err != nil {
 				return err
 			}
@@ -99,7 +101,7 @@ func (b *bucket) Create(ctx context.Context, name string, data []byte, pace Pace
 		// The server also accepts the conditional write if a delete marker hides an older version.
 		// Readers use the oldest version and would never see this upload, so report that the name
 		// is taken.
-		versions, err := b.versionsOf(c, s, name)
+		versions, err := b.versionsOf(ctx, s, name)
 		if refused(err) {
 			return nil // without the right to list versions, List too shows the version just written
 		} else if err != nil {
@@ -110,6 +112,35 @@ func (b *bucket) Create(ctx context.Context, name string, data []byte, pace Pace
 		}
 		return nil
 	})
+}
+
+// put uploads an object, on the condition that its name is free if the server takes such a condition.
+func (b *bucket) put(ctx context.Context, s *session, name string, data []byte, pace Pace) (minio.UploadInfo, error) {
+	op := operationOf(ctx)
+	op.upload = data
+	op.pace = pace
+	ctx = withOperation(ctx, op)
+	// Object lock requires the header Content-MD5. The request's signature covers that header, so
+	// the data needs no SHA-256 as well.
+	sum := md5.Sum(data)
+	digest := base64.StdEncoding.EncodeToString(sum[:])
+	send := func(options minio.PutObjectOptions) (minio.UploadInfo, error) {
+		options.DisableContentSha256 = true
+		return s.PutObject(ctx, b.name, b.prefix+name, bytes.NewReader(data), int64(len(data)), digest, "", options)
+	}
+	if !b.unconditional.Load() {
+		var ifFree minio.PutObjectOptions
+		ifFree.SetMatchETagExcept("*")
+		info, err := send(ifFree)
+		if !unimplemented(err) {
+			return info, err
+		}
+	}
+	info, err := send(minio.PutObjectOptions{})
+	if err == nil {
+		b.unconditional.Store(true)
+	}
+	return info, err
 }
 
 // A pacedReader is the body of one attempt to upload.
@@ -144,61 +175,96 @@ func (b *bucket) Read(ctx context.Context, o Object) (data []byte, err error) {
 	if err := checkName(b.location, o.Name); err != nil {
 		return nil, err
 	}
-	err = b.do(ctx, "read "+b.location.URL(o.Name), func(c *call, s *session) error {
-		body, info, _, err := s.GetObject(c, b.name, b.prefix+o.Name, minio.GetObjectOptions{VersionID: o.Version})
-		if o.Version == nullVersion && refused(err) {
-			// The access policy of a bucket without versions may forbid any request that names a
-			// version. Ask for the current version instead.
-			plain, current, _, plainErr := s.GetObject(c, b.name, b.prefix+o.Name, minio.GetObjectOptions{})
-			if plainErr == nil && cmp.Or(current.VersionID, nullVersion) != nullVersion {
-				plain.Close() // the object was overwritten, and this is not the listed version
-				return err
-			}
-			body = plain
-			info = current
-			err = plainErr
-		}
-		if err != nil {
-			return err
-		}
-		defer body.Close()
-		data, err = readBody(body, info.Size)
+	err = b.do(ctx, "read "+b.location.URL(o.Name), func(ctx context.Context, s *session) (err error) {
+		data, err = b.get(ctx, s, o)
 		return err
 	})
-	if err != nil {
-		return nil, err
-	}
-	return data, nil
+	return data, classifyRead(err)
 }
 
-func (b *bucket) Size(ctx context.Context, name string) (size int64, err error) {
-	if err := checkName(b.location, name); err != nil {
-		return 0, err
+func (b *bucket) Probe(ctx context.Context, o Object) error {
+	if err := checkName(b.location, o.Name); err != nil {
+		return err
 	}
-	err = b.do(ctx, "look for "+b.location.URL(name), func(c *call, s *session) error {
-		info, err := s.StatObject(c, b.name, b.prefix+name, minio.StatObjectOptions{})
-		size = info.Size
+	err := b.do(ctx, "read "+b.location.URL(o.Name), func(ctx context.Context, s *session) error {
+		op := operationOf(ctx)
+		op.probe = true
+		_, err := b.get(withOperation(ctx, op), s, o)
+		if responseOf(err).StatusCode == http.StatusRequestedRangeNotSatisfiable { // the object is empty
+			return nil
+		}
 		return err
 	})
-	return size, err
+	return classifyRead(err)
 }
 
-// readBody reads a response of size bytes. A negative size means that the length is unknown. The
-// limit is MaxSize in both cases.
-func readBody(body io.Reader, size int64) ([]byte, error) {
-	if size > MaxSize {
-		return nil, errTooLarge
-	}
-	if size >= 0 {
-		data := make([]byte, size)
-		_, err := io.ReadFull(body, data)
+// get downloads a listed object, or the current version if o has only a Name.
+func (b *bucket) get(ctx context.Context, s *session, o Object) ([]byte, error) {
+	data, _, err := b.getVersion(ctx, s, o)
+	if o.Version != nullVersion || !refused(err) {
 		return data, err
 	}
-	data, err := io.ReadAll(io.LimitReader(body, MaxSize+1))
-	if len(data) > MaxSize {
-		return nil, errTooLarge
+	// The access policy of a bucket without versions may forbid any request that names a version.
+	// Ask for the current version instead.
+	o.Version = ""
+	data, version, plainErr := b.getVersion(ctx, s, o)
+	if plainErr == nil && cmp.Or(version, nullVersion) != nullVersion {
+		return nil, err // the object was overwritten, and this is not the listed version
 	}
-	return data, err
+	return data, plainErr
+}
+
+// getVersion returns the contents of an object, and the version that the server has sent.
+func (b *bucket) getVersion(ctx context.Context, s *session, o Object) (data []byte, version string, _ error) {
+	op := operationOf(ctx)
+	options := minio.GetObjectOptions{VersionID: o.Version}
+	if op.probe {
+		_ = options.SetRange(0, 0) // the range is valid
+	} else {
+		op.checkLength = func(ctx context.Context, length int64, declared bool) error {
+			return b.checkLength(ctx, s, o, length, declared)
+		}
+	}
+	body, info, _, err := s.GetObject(withOperation(ctx, op), b.name, b.prefix+o.Name, options)
+	if err != nil {
+		return nil, "", err
+	}
+	return body.(wholeBody).data, info.VersionID, nil
+}
+
+// checkLength fails unless a download has as many bytes as its object. A reply without Content-Length
+// ends with its connection, so a cut reply looks complete, and the object would seem damaged.
+//
+// If the listing does not confirm the length, checkLength asks the server. The object may have been
+// replaced since the listing.
+func (b *bucket) checkLength(ctx context.Context, s *session, o Object, length int64, declared bool) error {
+	if listed := o.Size > 0; listed && length == o.Size || !listed && declared {
+		return nil
+	}
+	// The download is repeated if this request fails.
+	once := *b
+	once.policy = Policy{}
+	ctx = withOperation(ctx, operation{bucket: &once})
+	info, err := s.StatObject(ctx, b.name, b.prefix+o.Name, minio.StatObjectOptions{VersionID: o.Version})
+	switch {
+	case err != nil:
+		return errs.Wrap(errs.Unavailable, b.classifyS3(s, err), "cannot tell whether the reply is complete")
+	case info.Size >= 0 && info.Size != length:
+		return errCut(length, info.Size)
+	}
+	return nil
+}
+
+func (b *bucket) Stat(ctx context.Context, name string) (o Object, err error) {
+	if err := checkName(b.location, name); err != nil {
+		return o, err
+	}
+	err = b.do(ctx, "look for "+b.location.URL(name), func(ctx context.Context, s *session) error {
+		info, err := s.StatObject(ctx, b.name, b.prefix+name, minio.StatObjectOptions{})
+		o = Object{Name: name, Size: info.Size, Written: info.LastModified}
+		return err
+	})
+	return o, err
 }
 
 // A version is an entry of a listing: a version of an object, a delete marker, or a common prefix.
@@ -212,9 +278,9 @@ func (v version) isObject() bool { return !v.marker && validName(v.Name) }
 
 // scan calls visit for the entries of a listing, until it returns false. Names and the prefix in options are
 // relative to the Location.
-func (b *bucket) scan(c *call, s *session, options minio.ListObjectsOptions, visit func(version) bool) error {
+func (b *bucket) scan(ctx context.Context, s *session, options minio.ListObjectsOptions, visit func(version) bool) error {
 	options.Prefix = b.prefix + options.Prefix
-	for e := range s.ListObjectsIter(c, b.name, options) {
+	for e := range s.ListObjectsIter(ctx, b.name, options) {
 		if e.Err != nil {
 			return e.Err
 		}
@@ -228,7 +294,7 @@ func (b *bucket) scan(c *call, s *session, options minio.ListObjectsOptions, vis
 	}
 	// The iterator ends without an error if its context ends. A listing that was cut short must not
 	// pass for complete, or the remaining objects would seem lost.
-	return c.Err()
+	return ctx.Err()
 }
 
 // withVersions calls list for a listing of versions. If the server refuses, withVersions calls list
@@ -265,10 +331,10 @@ func oldest(versions []version) []Object {
 }
 
 // versionsOf returns the sorted versions and delete markers of one name.
-func (b *bucket) versionsOf(c *call, s *session, name string) ([]version, error) {
+func (b *bucket) versionsOf(ctx context.Context, s *session, name string) ([]version, error) {
 	var versions []version
 	options := minio.ListObjectsOptions{Prefix: name, Recursive: true, WithVersions: true}
-	err := b.scan(c, s, options, func(v version) bool {
+	err := b.scan(ctx, s, options, func(v version) bool {
 		if v.Name == name {
 			versions = append(versions, v)
 		}
@@ -283,9 +349,9 @@ func (b *bucket) versionsOf(c *call, s *session, name string) ([]version, error)
 // Between the pages of a listing of versions, SeaweedFS skips names such as a-b/x that have a
 // sibling a/x. Those objects would seem lost. The server's plain listing has them, so after a
 // listing of more than one page, collect adds the names that only the plain listing has.
-func (b *bucket) collect(c *call, s *session, options minio.ListObjectsOptions) ([]version, error) {
+func (b *bucket) collect(ctx context.Context, s *session, options minio.ListObjectsOptions) ([]version, error) {
 	var all []version
-	err := b.scan(c, s, options, func(v version) bool {
+	err := b.scan(ctx, s, options, func(v version) bool {
 		all = append(all, v)
 		return true
 	})
@@ -297,7 +363,7 @@ func (b *bucket) collect(c *call, s *session, options minio.ListObjectsOptions) 
 		seen[v.Name] = true
 	}
 	options.WithVersions = false
-	plain, err := b.collect(c, s, options)
+	plain, err := b.collect(ctx, s, options)
 	if refused(err) {
 		return all, nil
 	} else if err != nil {
@@ -307,7 +373,7 @@ func (b *bucket) collect(c *call, s *session, options minio.ListObjectsOptions) 
 		switch {
 		case seen[v.Name]:
 		case v.isObject():
-			versions, err := b.versionsOf(c, s, v.Name)
+			versions, err := b.versionsOf(ctx, s, v.Name)
 			if err != nil {
 				return nil, err
 			}
@@ -321,10 +387,10 @@ func (b *bucket) collect(c *call, s *session, options minio.ListObjectsOptions) 
 
 func (b *bucket) List(ctx context.Context, prefix string) ([]Object, error) {
 	var all []version
-	err := b.do(ctx, "list "+b.location.URL(prefix), func(c *call, s *session) error {
+	err := b.do(ctx, "list "+b.location.URL(prefix), func(ctx context.Context, s *session) error {
 		return withVersions(func(versions bool) (err error) {
 			options := minio.ListObjectsOptions{Prefix: prefix, Recursive: true, WithVersions: versions}
-			all, err = b.collect(c, s, options)
+			all, err = b.collect(ctx, s, options)
 			return err
 		})
 	})
@@ -336,61 +402,54 @@ func (b *bucket) List(ctx context.Context, prefix string) ([]Object, error) {
 }
 
 func (b *bucket) Dirs(ctx context.Context) (dirs []string, err error) {
-	err = b.do(ctx, "list "+b.location.Target, func(c *call, s *session) error {
+	err = b.do(ctx, "list "+b.location.Target, func(ctx context.Context, s *session) error {
 		return withVersions(func(versions bool) (err error) {
-			dirs, err = b.dirs(c, s, versions)
+			dirs, err = b.dirs(ctx, s, versions)
 			return err
 		})
 	})
 	return dirs, err
 }
 
-func (b *bucket) dirs(c *call, s *session, versions bool) ([]string, error) {
-	top, err := b.collect(c, s, minio.ListObjectsOptions{WithVersions: versions})
+func (b *bucket) dirs(ctx context.Context, s *session, versions bool) ([]string, error) {
+	top, err := b.collect(ctx, s, minio.ListObjectsOptions{WithVersions: versions})
 	if err != nil {
 		return nil, err
 	}
-	var candidates, dirs []string
+	var dirs []string
 	for _, v := range top {
 		if dir, _, ok := strings.Cut(v.Name, "/"); ok && validName(dir) {
-			candidates = append(candidates, dir)
+			dirs = append(dirs, dir)
 		}
 	}
-	slices.Sort(candidates)
-	// Report only the prefixes that have an object. The server also lists a prefix that has only
-	// delete markers, and SeaweedFS even an empty prefix.
-	for _, dir := range slices.Compact(candidates) {
-		options := minio.ListObjectsOptions{Prefix: dir + "/", Recursive: true, WithVersions: versions, MaxKeys: 100}
-		err := b.scan(c, s, options, func(v version) bool {
-			if v.isObject() {
-				dirs = append(dirs, dir)
-			}
-			return !v.isObject()
-		})
-		if err != nil {
-			return nil, err
-		}
-	}
-	return dirs, nil
+	slices.Sort(dirs)
+	return slices.Compact(dirs), nil
 }
 
 func (b *bucket) Delete(ctx context.Context, name string) error {
 	if err := checkName(b.location, name); err != nil {
 		return err
 	}
-	return b.do(ctx, "delete "+b.location.URL(name), func(c *call, s *session) error {
-		versions, err := b.versionsOf(c, s, name)
+	return b.do(ctx, "delete "+b.location.URL(name), func(ctx context.Context, s *session) error {
+		versions, err := b.versionsOf(ctx, s, name)
 		if refused(err) {
-			return b.deleteUnlisted(c, s, name)
+			return b.deleteUnlisted(ctx, s, name)
 		} else if err != nil {
 			return err
+		}
+		if len(versions) == 0 { // the listing may be stale
+			_, err := s.StatObject(ctx, b.name, b.prefix+name, minio.StatObjectOptions{})
+			if status := responseOf(err).StatusCode; status == http.StatusNotFound || status == http.StatusForbidden {
+				return nil // see Find
+			}
+			return b.deleteUnlisted(ctx, s, name)
 		}
 		// Delete the oldest version last. If it went first and the server refused the rest, readers
 		// would take a later version, possibly an attacker's, for the object.
 		for _, v := range versions {
-			err := b.remove(c, s, name, v.Version)
+			err := b.remove(ctx, s, name, v.Version)
 			if len(versions) == 1 && v.Version == nullVersion && refused(err) {
-				return b.deleteUnlisted(c, s, name)
+				return b.deleteUnlisted(ctx, s, name)
 			} else if err != nil {
 				return err
 			}
@@ -402,9 +461,9 @@ func (b *bucket) Delete(ctx context.Context, name string) error {
 // deleteUnlisted is Delete for a server that refuses to list or to name versions. It deletes the
 // current version of a name until none is left. If the server reports a version ID, the request
 // names that ID, because a plain request would add a delete marker and free nothing.
-func (b *bucket) deleteUnlisted(c *call, s *session, name string) error {
+func (b *bucket) deleteUnlisted(ctx context.Context, s *session, name string) error {
 	for previous := ""; ; {
-		info, err := s.StatObject(c, b.name, b.prefix+name, minio.StatObjectOptions{})
+		info, err := s.StatObject(ctx, b.name, b.prefix+name, minio.StatObjectOptions{})
 		if responseOf(err).Code == "NoSuchKey" {
 			return nil
 		} else if err != nil {
@@ -413,7 +472,7 @@ func (b *bucket) deleteUnlisted(c *call, s *session, name string) error {
 		if previous != "" && info.VersionID == previous {
 			return errs.New(errs.NotSupported, "the server has kept a version that it claims to have deleted")
 		}
-		if err := b.remove(c, s, name, info.VersionID); err != nil || info.VersionID == "" {
+		if err := b.remove(ctx, s, name, info.VersionID); err != nil || info.VersionID == "" {
 			return err
 		}
 		previous = info.VersionID
@@ -421,8 +480,8 @@ func (b *bucket) deleteUnlisted(c *call, s *session, name string) error {
 }
 
 // remove deletes one version.
-func (b *bucket) remove(c *call, s *session, name, id string) error {
-	err := s.RemoveObject(c, b.name, b.prefix+name, minio.RemoveObjectOptions{VersionID: id})
+func (b *bucket) remove(ctx context.Context, s *session, name, id string) error {
+	err := s.RemoveObject(ctx, b.name, b.prefix+name, minio.RemoveObjectOptions{VersionID: id})
 	switch code := responseOf(err).Code; {
 	case code == "NoSuchKey" || code == "NoSuchVersion":
 		return nil
@@ -431,7 +490,7 @@ func (b *bucket) remove(c *call, s *session, name, id string) error {
 	case code == "AccessDenied" && id != "":
 		// SeaweedFS answers AccessDenied both for object lock and for missing rights. A lock ends
 		// by itself, whereas missing rights need the user. So ask whether the version is locked.
-		header, statErr := s.StatObject(c, b.name, b.prefix+name, minio.StatObjectOptions{VersionID: id})
+		header, statErr := s.StatObject(ctx, b.name, b.prefix+name, minio.StatObjectOptions{VersionID: id})
 		until, _ := time.Parse(time.RFC3339, header.Metadata.Get("X-Amz-Object-Lock-Retain-Until-Date"))
 		if statErr == nil && (time.Now().Before(until) || header.Metadata.Get("X-Amz-Object-Lock-Legal-Hold") == "ON") {
 			return ErrLocked

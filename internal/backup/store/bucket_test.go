@@ -140,7 +140,7 @@ func TestServerHangs(t *testing.T) {
 			}
 			<-t.Context().Done()
 		})
-		store.SetPatience(s, 50*time.Millisecond)
+		store.SetSilence(s, 50*time.Millisecond)
 		wantFailure(t, s, errs.Unavailable)
 	}
 }
@@ -150,13 +150,16 @@ func TestSlowIsNotHung(t *testing.T) {
 	setKeys(t)
 	s := scripted(t, func(w http.ResponseWriter, r *http.Request) {
 		io.Copy(io.Discard, r.Body)
+		if r.Method == "GET" {
+			w.Header().Set("Content-Length", "30")
+		}
 		for i := 0; r.Method == "GET" && i < 30; i++ {
 			send(w, "x")
 			w.(http.Flusher).Flush()
 			time.Sleep(patience / 20)
 		}
 	})
-	store.SetPatience(s, patience)
+	store.SetSilence(s, patience)
 	created := make(chan error, 1)
 	go func() {
 		created <- s.Create(t.Context(), "x", []byte("x"), func(context.Context, int) error {
@@ -188,7 +191,7 @@ func TestUploadIsRepeatedWhole(t *testing.T) {
 			t.Errorf("got %d bytes with %v", len(body), r.Header)
 		}
 	})
-	check(t, s.Create(t.Context(), "x", data, nil))
+	check(t, store.WithPatience(s, time.Minute).Create(t.Context(), "x", data, nil))
 	if puts.Load() != 2 {
 		t.Fatalf("%d uploads, want 2", puts.Load())
 	}

@@ -45,7 +45,7 @@ func open(t *testing.T, l store.Location) store.Store {
 	t.Helper()
 	s, err := store.Open(l)
 	check(t, err)
-	store.SetPatience(s, time.Minute)
+	store.SetSilence(s, time.Minute)
 	return s
 }
 
@@ -76,7 +76,14 @@ func wantObjects(t *testing.T, s store.Store, prefix string, names ...string) {
 
 func wantDirs(t *testing.T, s store.Store, want ...string) {
 	t.Helper()
-	if got, err := s.Dirs(t.Context()); err != nil || !slices.Equal(got, want) {
+	got, err := s.Dirs(t.Context())
+	if !s.Location().IsDir() { // a bucket may remember a prefix without objects
+		got = slices.DeleteFunc(got, func(dir string) bool {
+			objects, err := s.List(t.Context(), dir+"/")
+			return err == nil && len(objects) == 0
+		})
+	}
+	if err != nil || !slices.Equal(got, want) {
 		t.Fatalf("Dirs = %q, %v, want %q", got, err, want)
 	}
 }
@@ -134,10 +141,11 @@ func conform(t *testing.T, empty func(*testing.T) store.Store) {
 				t.Fatalf("%d bytes: paced %d, read %d, %v", size, paid.Load(), len(got), err)
 			}
 			wantKind(t, s.Create(ctx, name, data, nil), errs.Exists)
-			if found, err := s.Size(ctx, name); err != nil || found != int64(size) {
-				t.Fatalf("Size(%s) = %d, %v", name, found, err)
+			if found, err := s.Stat(ctx, name); err != nil || found.Size != int64(size) || found.Written.IsZero() {
+				t.Fatalf("Stat(%s) = %v, %v", name, found, err)
 			}
-			_, err = s.Size(ctx, name+"-absent")
+			check(t, s.Probe(ctx, store.Object{Name: name}))
+			_, err = s.Stat(ctx, name+"-absent")
 			wantKind(t, err, errs.NotFound)
 		}
 	})
@@ -357,7 +365,7 @@ func TestS3Server(t *testing.T) {
 		create(t, s, "a/before")
 		check(t, server.Freeze())
 		impatient := below(t, plain)
-		store.SetPatience(impatient, 100*time.Millisecond)
+		store.SetSilence(impatient, 100*time.Millisecond)
 		wantFailure(t, impatient, errs.Unavailable)
 		check(t, server.Thaw())
 		wantObjects(t, s, "a/", "a/before")

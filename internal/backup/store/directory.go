@@ -44,7 +44,7 @@ const (
 // stayed open would miss a share that is mounted later, and would make umount fail with EBUSY.
 type directory struct {
 	location Location
-	patience time.Duration
+	silence  time.Duration
 	threads  threads
 
 	mu         sync.Mutex
@@ -54,14 +54,15 @@ type directory struct {
 
 func openDirectory(l Location) *directory {
 	// One fsync can take long on a busy share, and shows no progress meanwhile.
-	return &directory{location: l, patience: 2 * time.Minute, threads: newThreads()}
+	return &directory{location: l, silence: 2 * time.Minute, threads: newThreads()}
 }
 
 func (d *directory) Prepare(ctx context.Context) error {
-	return run(ctx, d.patience, "create "+d.location.Target, func(c *call) error {
+	err := watch(ctx, d.silence, func(c *call) error {
 		_, err := detach(c, d.threads, func() (any, error) { return nil, makeRoot(d.location.Target) })
 		return classifyFile(err)
 	})
+	return named("create "+d.location.Target, err)
 }
 
 func makeRoot(dir string) error {
@@ -81,7 +82,7 @@ func makeRoot(dir string) error {
 // inRoot runs fn as one call. The os.Root keeps symbolic links from leading out of the directory.
 func inRoot[T any](ctx context.Context, d *directory, what string, fn func(*call, *os.Root) (T, error)) (T, error) {
 	var result T
-	err := run(ctx, d.patience, what, func(c *call) (err error) {
+	err := watch(ctx, d.silence, func(c *call) (err error) {
 		result, err = detach(c, d.threads, func() (none T, _ error) {
 			root, err := os.OpenRoot(d.location.Target)
 			if errors.Is(err, fs.ErrNotExist) {
@@ -94,7 +95,7 @@ func inRoot[T any](ctx context.Context, d *directory, what string, fn func(*call
 		})
 		return classifyFile(err)
 	})
-	return result, err
+	return result, named(what, err)
 }
 
 func (d *directory) Location() Location { return d.location }
@@ -280,10 +281,13 @@ func (d *directory) Read(ctx context.Context, o Object) ([]byte, error) {
 	if err := checkName(d.location, o.Name); err != nil {
 		return nil, err
 	}
-	return inRoot(ctx, d, "read "+d.location.URL(o.Name), func(c *call, root *os.Root) ([]byte, error) {
+	data, err := inRoot(ctx, d, "read "+d.location.URL(o.Name), func(c *call, root *os.Root) ([]byte, error) {
 		return readFile(c, root, o.Name)
 	})
+	return data, classifyRead(err)
 }
+
+func (d *directory) Probe(context.Context, Object) error { return nil }
 
 func readFile(c *call, root *os.Root, name string) ([]byte, error) {
 	f, err := root.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK, 0) // without O_NONBLOCK, opening a FIFO would hang
@@ -304,25 +308,25 @@ func readFile(c *call, root *os.Root, name string) ([]byte, error) {
 	}
 	data := make([]byte, info.Size())
 	for portion := range slices.Chunk(data, stepSize) {
-		if _, err := io.ReadFull(watchedReader{f, c}, portion); err != nil {
+		if _, err := io.ReadFull(watchedReader{f, c.progress}, portion); err != nil {
 			return nil, err
 		}
 	}
 	return data, nil
 }
 
-func (d *directory) Size(ctx context.Context, name string) (int64, error) {
+func (d *directory) Stat(ctx context.Context, name string) (Object, error) {
 	if err := checkName(d.location, name); err != nil {
-		return 0, err
+		return Object{}, err
 	}
-	return inRoot(ctx, d, "look for "+d.location.URL(name), func(_ *call, root *os.Root) (int64, error) {
+	return inRoot(ctx, d, "look for "+d.location.URL(name), func(_ *call, root *os.Root) (Object, error) {
 		info, err := root.Lstat(name)
 		if absent(err) || err == nil && !info.Mode().IsRegular() {
-			return 0, errNoObject
+			return Object{}, errNoObject
 		} else if err != nil {
-			return 0, err
+			return Object{}, err
 		}
-		return info.Size(), nil
+		return Object{Name: name, Size: info.Size(), Written: info.ModTime()}, nil
 	})
 }
 
@@ -498,24 +502,4 @@ func removeEmpty(root *os.Root, dir string) {
 			return
 		}
 	}
-}
-
-// classifyFile gives a kind to the error of a system call.
-func classifyFile(err error) error {
-	var errno unix.Errno
-	if !errors.As(err, &errno) {
-		return err
-	}
-	switch errno {
-	case unix.EEXIST:
-		return errExists
-	case unix.EACCES, unix.EPERM, unix.EROFS:
-		return hint.Add(errs.New(errs.AccessDenied, "%v", errno),
-			"check the owner and mode of the directory, and that it is not mounted read-only")
-	case unix.ENOSPC, unix.EDQUOT:
-		return hint.Add(errs.New(errs.NoSpace, "%v", errno), noSpaceHint)
-	case unix.ESTALE, unix.ENOTCONN, unix.ETIMEDOUT, unix.EHOSTDOWN, unix.EHOSTUNREACH, unix.ECONNABORTED:
-		return hint.Add(errs.New(errs.Unavailable, "%v", errno), "check the mount and its server")
-	}
-	return err
 }

@@ -172,10 +172,10 @@ func TestHungFilesystem(t *testing.T) {
 			return nil
 		}), errs.Interrupted)
 	}
-	store.SetPatience(s, 10*time.Millisecond)
+	store.SetSilence(s, 10*time.Millisecond)
 	wantFailure(t, s, errs.Unavailable) // no further thread is risked
 	close(release)
-	store.SetPatience(s, time.Minute)
+	store.SetSilence(s, time.Minute)
 	create(t, s, "x")
 	wantObjects(t, s, "", "x")
 }

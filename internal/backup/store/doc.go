@@ -15,6 +15,15 @@
 // The bucket or directory is also called the target. A share is a network filesystem, such as NFS,
 // that holds a directory target. A node is a server of the cluster that writes the backup.
 //
+// # Failures
+//
+// Judge says what an answer of the store means, for all readers and writers (answer.go). An answer
+// that dfs does not know never means that an object is gone or damaged. A Policy says how long a
+// request is repeated (policy.go).
+//
+// A Store relies on one kind of consistency: once Create has returned, a request by name finds the
+// object. Listings may lag behind.
+//
 // # Settings
 //
 // Credentials come from the first of these that is configured. No request is ever anonymous.

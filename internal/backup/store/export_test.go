@@ -2,13 +2,13 @@ package store
 
 import "time"
 
-// SetPatience sets how long a store waits for progress, and makes it retry without a pause.
-func SetPatience(s Store, patience time.Duration) {
+// SetSilence sets how long a store waits for progress.
+func SetSilence(s Store, silence time.Duration) {
 	switch s := s.(type) {
 	case *bucket:
-		s.patience, s.backoff = patience, 0
+		s.silence = silence
 	case *directory:
-		s.patience = patience
+		s.silence = silence
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -51,7 +52,6 @@ type request struct {
 type reply struct {
 	Objects []listed
 	Dirs    []string
-	Size    int64
 	Bytes   int // the length of the object that follows the reply
 
 	Failure  []byte // for rpc.ParseError, or nil
@@ -59,7 +59,7 @@ type reply struct {
 }
 
 // sentinels are the errors of a directory that callers test for with errors.Is.
-var sentinels = []error{ErrNoStore, ErrNoMarker}
+var sentinels = []error{ErrNoStore, ErrNoMarker, ErrUnreadable}
 
 // A listed is an Object in a reply. Its time is a number, because CBOR would round a time.Time to
 // seconds.
@@ -70,13 +70,21 @@ type listed struct {
 	Written int64 // Unix nanoseconds
 }
 
+func listedOf(o Object) listed {
+	return listed{Name: o.Name, Size: o.Size, Written: o.Written.UnixNano()}
+}
+
+func (l listed) object() Object {
+	return Object{Name: l.Name, Size: l.Size, Written: time.Unix(0, l.Written)}
+}
+
 type method = rpc.Method[request, reply]
 
 const (
 	prepareMethod method = "prepare"
 	createMethod  method = "create"
 	readMethod    method = "read"
-	sizeMethod    method = "size"
+	statMethod    method = "stat"
 	listMethod    method = "list"
 	dirsMethod    method = "dirs"
 	deleteMethod  method = "delete"
@@ -219,13 +227,15 @@ func (h *helper) do(ctx context.Context, m method, req request, data []byte) (r 
 		err = s.Create(ctx, req.Name, data, nil)
 	case readMethod:
 		object, err = s.Read(ctx, Object{Name: req.Name})
-	case sizeMethod:
-		r.Size, err = s.Size(ctx, req.Name)
+	case statMethod:
+		var o Object
+		o, err = s.Stat(ctx, req.Name)
+		r.Objects = []listed{listedOf(o)}
 	case listMethod:
 		var objects []Object
 		objects, err = s.List(ctx, req.Name)
 		for _, o := range objects {
-			r.Objects = append(r.Objects, listed{Name: o.Name, Size: o.Size, Written: o.Written.UnixNano()})
+			r.Objects = append(r.Objects, listedOf(o))
 		}
 	case dirsMethod:
 		r.Dirs, err = s.Dirs(ctx)

@@ -7,7 +7,6 @@ import (
 	"os"
 	"slices"
 	"sync"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -58,15 +57,20 @@ func (s isolated) Read(ctx context.Context, o Object) ([]byte, error) {
 	return object, err
 }
 
-func (s isolated) Size(ctx context.Context, name string) (int64, error) {
-	r, _, err := s.call(ctx, sizeMethod, name, nil)
-	return r.Size, err
+func (s isolated) Probe(context.Context, Object) error { return nil }
+
+func (s isolated) Stat(ctx context.Context, name string) (Object, error) {
+	r, _, err := s.call(ctx, statMethod, name, nil)
+	if err != nil {
+		return Object{}, err
+	}
+	return r.Objects[0].object(), nil
 }
 
 func (s isolated) List(ctx context.Context, prefix string) (objects []Object, _ error) {
 	r, _, err := s.call(ctx, listMethod, prefix, nil)
 	for _, o := range r.Objects {
-		objects = append(objects, Object{Name: o.Name, Size: o.Size, Written: time.Unix(0, o.Written)})
+		objects = append(objects, o.object())
 	}
 	return objects, err
 }

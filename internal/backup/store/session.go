@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
-	"errors"
 	"net"
 	"net/http"
 	"net/url"
@@ -21,8 +20,8 @@ import (
 )
 
 const (
-	// attempts is small, because the backup has its own slower retries and should report an outage soon.
-	attempts = 3
+	// maxSessions is how often a call starts over with other settings.
+	maxSessions = 3
 	// reloadAfter is how long settings are used before they are read again, unless the server refuses them.
 	reloadAfter = time.Minute
 
@@ -37,7 +36,7 @@ type session struct {
 
 // session returns a session with recent settings. If reload is set, session first reads the
 // settings again.
-func (b *bucket) session(c *call, reload bool) (*session, error) {
+func (b *bucket) session(ctx context.Context, reload bool) (*session, error) {
 	b.mu.Lock()
 	s := b.current
 	fresh := time.Now().Before(b.reloadAt)
@@ -45,14 +44,19 @@ func (b *bucket) session(c *call, reload bool) (*session, error) {
 	if fresh && !reload {
 		return s, nil
 	}
-	loaded, err := detach(c, b.threads, func() (settings, error) { return loadSettings(c) })
+	var loaded settings
+	err := b.policy.repeat(ctx, "get the credentials", func(func()) error {
+		return watch(ctx, b.silence, func(c *call) (err error) {
+			loaded, err = detach(c, b.threads, func() (settings, error) { return loadSettings(c) })
+			return err
+		})
+	})
 	if err != nil {
 		if s != nil && !reload && time.Now().Before(s.keys.Expiration) {
 			return s, nil // the source of temporary keys is down, but the last keys have not expired
 		}
 		return nil, err
 	}
-	c.progress()
 
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -71,22 +75,22 @@ func (b *bucket) session(c *call, reload bool) (*session, error) {
 }
 
 func (b *bucket) newSession(s settings) (*session, error) {
-	transport, err := newTransport(s.roots)
+	next, err := newTransport(s.roots)
 	if err != nil {
 		return nil, err
 	}
-	client, err := minio.New(b.server.Host, &minio.Options{
-		Creds:     credentials.NewStaticV4(s.keys.AccessKeyID, s.keys.SecretAccessKey, s.keys.SessionToken),
-		Secure:    b.server.Scheme == "https",
-		Region:    s.region,
-		Transport: watchedTransport{transport},
-		// The library would rewind a body that net/http may still be reading, so bucket.do retries instead.
-		MaxRetries: 1,
+	created := &session{settings: s}
+	created.Client, err = minio.New(b.server.Host, &minio.Options{
+		Creds:      credentials.NewStaticV4(s.keys.AccessKeyID, s.keys.SecretAccessKey, s.keys.SessionToken),
+		Secure:     b.server.Scheme == "https",
+		Region:     s.region,
+		Transport:  &transport{next, created},
+		MaxRetries: 1, // see transport.go
 	})
 	if err != nil {
 		return nil, errs.Wrap(errs.Invalid, err, "use the endpoint %s", b.server)
 	}
-	return &session{minio.Core{Client: client}, s}, nil
+	return created, nil
 }
 
 func newTransport(roots string) (*http.Transport, error) {
@@ -108,96 +112,42 @@ func newTransport(roots string) (*http.Transport, error) {
 	}, nil
 }
 
-// A watchedTransport counts responses and their bytes as progress of the call that made the request.
-type watchedTransport struct{ http.RoundTripper }
-
-func (t watchedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
-	response, err := t.RoundTripper.RoundTrip(r)
-	if c, ok := r.Context().Value(callKey{}).(*call); ok && err == nil {
-		c.progress()
-		response.Body = watchedReader{response.Body, c}
+// do runs fn as one call, with a context for the S3 library. If the server refuses the settings, do
+// reads them again, and repeats fn if they have changed. So a rotation of the keys fails no call.
+func (b *bucket) do(ctx context.Context, what string, fn func(context.Context, *session) error) error {
+	s, err := b.session(ctx, false)
+	if err != nil {
+		return named(what, err)
 	}
-	return response, err
-}
-
-// do runs fn as one call, and repeats fn after a temporary error. If the server refuses the
-// settings, do reads them again, and repeats fn if they have changed. So a rotation of the keys
-// fails no call.
-func (b *bucket) do(ctx context.Context, what string, fn func(*call, *session) error) error {
-	return run(ctx, b.patience, what, func(c *call) error {
-		s, err := b.session(c, false)
-		if err != nil {
+	for sessions := 1; ; sessions++ {
+		raw := fn(withOperation(ctx, operation{bucket: b, what: what}), s)
+		if raw == nil {
+			return nil
+		}
+		if ctx.Err() != nil {
+			return named(what, tasks.Interrupted(ctx))
+		}
+		err := named(what, b.classifyS3(s, raw))
+		switch {
+		case sessions == maxSessions:
+			return err
+		case wrongRegion(raw) && s.region == "":
+			// The client has taken the right region from the response, so just try again.
+		case Judge(err) == Denied || errs.KindOf(err) == errs.Invalid:
+			next, _ := b.session(ctx, true)
+			if next == nil || next == s {
+				return err
+			}
+			s = next
+		default:
 			return err
 		}
-		for attempt := 1; ; attempt++ {
-			raw := fn(c, s)
-			if raw == nil {
-				return nil
-			}
-			err := b.classify(s, raw)
-			if attempt == attempts || c.Err() != nil {
-				return err
-			}
-			switch kind := errs.KindOf(err); {
-			case kind == errs.Unavailable:
-				tasks.Sleep(c, time.Duration(attempt)*b.backoff)
-			case wrongRegion(raw) && s.region == "":
-				// The client has taken the right region from the response, so just try again.
-			case kind == errs.AccessDenied || kind == errs.Invalid:
-				next, _ := b.session(c, true)
-				if next == nil || next == s {
-					return err
-				}
-				s = next
-			default:
-				return err
-			}
-		}
-	})
-}
-
-func responseOf(err error) (r minio.ErrorResponse) {
-	errors.As(err, &r)
-	return r
-}
-
-func wrongRegion(err error) bool {
-	r := responseOf(err)
-	return r.StatusCode == http.StatusMovedPermanently || r.Code == "InvalidRegion" ||
-		r.Code == "AuthorizationHeaderMalformed"
-}
-
-// locked reports whether object lock has refused a deletion. Only MinIO has an error code for that
-// case, so locked also looks at the wording of the message.
-func locked(err error) bool {
-	r := responseOf(err)
-	message := strings.ToLower(r.Message)
-	return r.Code == "ObjectLocked" || r.StatusCode/100 == 4 &&
-		(strings.Contains(message, "worm protected") || strings.Contains(message, "object lock"))
-}
-
-// isFull reports whether the server has no room for an object. MinIO has a code for that, but does not use the code for
-// large objects: see findings/minio-full-disk-is-internal-error.sh.
-func isFull(r minio.ErrorResponse) bool {
-	return r.StatusCode == http.StatusInsufficientStorage || strings.Contains(r.Code, "QuotaExceeded") ||
-		r.Code == "InternalError" && strings.Contains(r.Message, "no space left on device")
-}
-
-// refused reports whether the server or its access policy does not allow a kind of request, so that
-// a simpler request may work.
-func refused(err error) bool {
-	r := responseOf(err)
-	return r.Code == "AccessDenied" || r.Code == "NotImplemented" ||
-		r.StatusCode == http.StatusNotImplemented || r.StatusCode == http.StatusMethodNotAllowed
-}
-
-// classify gives a kind and a hint to an error of the S3 client. Some servers repeat the
-// credentials in their messages, and errors end up in logs and in the status. So classify keeps
-// only the text of the cause, and removes the credentials.
-func (b *bucket) classify(s *session, err error) error {
-	if errs.KindOf(err) != errs.IO {
-		return err
 	}
+}
+
+// describe returns the text of an error of the S3 client. Some servers repeat the credentials in their
+// messages, and errors end up in logs and in the status. So describe removes the credentials.
+func (s *session) describe(err error) string {
 	r := responseOf(err)
 	text := err.Error()
 	if strings.Contains(r.Code, " ") {
@@ -216,39 +166,7 @@ func (b *bucket) classify(s *session, err error) error {
 			text = strings.NewReplacer(secret, "***", url.QueryEscape(secret), "***").Replace(text)
 		}
 	}
-	fail := func(kind errs.Kind, advice string, args ...any) error {
-		return hint.Add(errs.New(kind, "%s", text), advice, args...)
-	}
-
-	var certificate *tls.CertificateVerificationError
-	switch {
-	case errors.As(err, &certificate):
-		return fail(errs.Invalid, caHint)
-	case r.Code == "NoSuchBucket":
-		return b.missing()
-	case r.Code == "NoSuchKey" || r.Code == "NoSuchVersion":
-		return errNoObject
-	case r.StatusCode == http.StatusPreconditionFailed:
-		return errExists
-	case wrongRegion(err):
-		return fail(errs.Invalid, "set AWS_REGION to the region of the bucket")
-	case r.Code == "RequestTimeTooSkewed":
-		return fail(errs.AccessDenied, "correct the clock of this machine or of the server")
-	case r.Code == "InvalidObjectState":
-		return fail(errs.IO, "restore the object from the archive storage class")
-	case isFull(r):
-		return fail(errs.NoSpace, noSpaceHint)
-	case r.StatusCode == http.StatusForbidden || r.StatusCode == http.StatusUnauthorized ||
-		r.Code == "ExpiredToken" || r.Code == "InvalidToken" || r.Code == "InvalidTokenId":
-		return fail(errs.AccessDenied, "check the AWS credentials, and what they may do in the bucket %s", b.name)
-	case r.StatusCode == http.StatusNotImplemented:
-		return fail(errs.NotSupported, "use a server that has conditional writes (If-None-Match)")
-	case r.StatusCode == 0 || r.StatusCode >= 500 || r.StatusCode == http.StatusTooManyRequests ||
-		r.StatusCode == http.StatusRequestTimeout || r.Code == "RequestTimeout" || r.Code == "BadDigest" ||
-		r.Code == "ConditionalRequestConflict" || r.Code == "OperationAborted" || r.Code == "IncompleteBody":
-		return fail(errs.Unavailable, "check the server %s, and the network to it", b.server)
-	}
-	return errs.New(errs.IO, "%s", text)
+	return text
 }
 
 func (b *bucket) missing() error {

@@ -10,25 +10,24 @@ import (
 	"dfs/internal/leaf/tasks"
 )
 
-// A call is the context of one call of a Store's method. It ends if the call makes no progress for some time.
+// A call is the context of one attempt at a request. It ends if the attempt makes no progress for some time.
 // A deadline would not do, because a Pace can stretch an upload to any length.
 type call struct {
 	context.Context
-	cancel   context.CancelCauseFunc
-	patience time.Duration
-	timer    *time.Timer
+	cancel  context.CancelCauseFunc
+	silence time.Duration
+	timer   *time.Timer
 }
 
-type callKey struct{}
-
-// run calls fn, and begins its error with what, such as "read s3://bucket/name".
-func run(ctx context.Context, patience time.Duration, what string, fn func(*call) error) error {
-	c := &call{patience: patience}
-	c.Context, c.cancel = context.WithCancelCause(context.WithValue(ctx, callKey{}, c))
+// watch calls fn, whose context ends after a silence without progress.
+func watch(ctx context.Context, silence time.Duration, fn func(*call) error) error {
+	c := &call{silence: silence}
+	c.Context, c.cancel = context.WithCancelCause(ctx)
 	defer c.cancel(nil)
-	c.timer = time.AfterFunc(patience, func() {
-		c.cancel(hint.Add(errs.New(errs.Unavailable, "no answer for %v", patience),
-			"check the server that has the backup, and the network to it"))
+	c.timer = time.AfterFunc(silence, func() {
+		err := hint.Add(errs.New(errs.Unavailable, "no answer for %v", silence),
+			"check the server that has the backup, and the network to it")
+		c.cancel(timedError{error: err, silence: silence})
 	})
 	defer c.timer.Stop()
 
@@ -37,9 +36,17 @@ func run(ctx context.Context, patience time.Duration, what string, fn func(*call
 	case err == nil:
 		return nil
 	case ctx.Err() != nil:
-		err = tasks.Interrupted(ctx)
+		return tasks.Interrupted(ctx)
 	case c.Err() != nil:
-		err = context.Cause(c)
+		return context.Cause(c)
+	}
+	return err
+}
+
+// named begins an error with what, such as "read s3://bucket/name". It returns nil for nil.
+func named(what string, err error) error {
+	if err == nil {
+		return nil
 	}
 	return errs.Wrap(errs.KindOf(err), err, "%s", what)
 }
@@ -47,7 +54,7 @@ func run(ctx context.Context, patience time.Duration, what string, fn func(*call
 // progress restarts the wait.
 func (c *call) progress() {
 	if c.Err() == nil {
-		c.timer.Reset(c.patience)
+		c.timer.Reset(c.silence)
 	}
 }
 
@@ -64,15 +71,15 @@ func (c *call) pay(pace Pace, n int) error {
 	return c.Err()
 }
 
-// A watchedReader counts each read as progress of a call.
+// A watchedReader reports each read as progress.
 type watchedReader struct {
-	io.ReadCloser
-	call *call
+	io.Reader
+	progress func()
 }
 
 func (r watchedReader) Read(p []byte) (int, error) {
-	defer r.call.progress()
-	return r.ReadCloser.Read(p)
+	defer r.progress()
+	return r.Reader.Read(p)
 }
 
 // threads limits the goroutines in system calls that cannot be interrupted. Without a limit, each attempt on a

@@ -53,6 +53,7 @@ var ErrNoMarker = errs.New(errs.NotFound,
 // by themselves on a server that has stopped answering. Their errors name the object and contain no
 // credentials. They are of kind errs.AccessDenied for missing or wrong credentials, errs.Unavailable for a
 // server that cannot be reached, errs.NoSpace for a full store, and errs.Interrupted if the context has ended.
+// Judge says what a caller may conclude from an error. A Store repeats requests only if it is from WithPolicy.
 //
 // A name is a path as for fs.ValidPath, in which no element begins with a dot. Other names are errs.Invalid,
 // and are never listed.
@@ -65,7 +66,8 @@ type Store interface {
 	// Create writes an object completely and durably, or not at all. pace may be nil.
 	//
 	// Create fails with errs.Exists if the name is taken. The object may be the caller's own, if
-	// Create has repeated a request whose reply was lost.
+	// Create has repeated a request whose reply was lost. A server without conditional writes
+	// replaces the object instead, so a caller whose name may be taken must first call Find.
 	//
 	// After a failure, the caller must not reuse the slice data. A system call or a request that
 	// Create has abandoned may still be reading the slice.
@@ -76,13 +78,20 @@ type Store interface {
 	// to that bucket, so a bucket checks nothing.
 	Require(m Marker) Store
 	// Read returns the contents of a listed object, or of the current version if o has only a Name. It fails
-	// with errs.NotFound, and with errs.TooLarge for more than MaxSize bytes.
+	// with errs.NotFound, with ErrArchived, and with errs.TooLarge for more than MaxSize bytes. It never returns a
+	// part of an object.
 	Read(ctx context.Context, o Object) ([]byte, error)
-	// Size returns the bytes of the current version of an object, without reading it. It fails with errs.NotFound.
-	Size(ctx context.Context, name string) (int64, error)
-	// List returns the objects whose names begin with prefix, at any depth, in ascending order.
+	// Probe fails with ErrArchived if Read would, without downloading the object. It may also fail with
+	// any other error of Read. A storage class in a listing would not tell: an object keeps its class while
+	// it is thawed, and some stores archive objects without a change of class.
+	Probe(ctx context.Context, o Object) error
+	// Stat describes the current version of an object, without reading it. It fails with errs.NotFound.
+	Stat(ctx context.Context, name string) (Object, error)
+	// List returns the objects whose names begin with prefix, at any depth, in ascending order. The listing
+	// may be stale: it may lack recent objects, and have objects that were recently deleted. See Find.
 	List(ctx context.Context, prefix string) ([]Object, error)
-	// Dirs returns the distinct first elements of the names that have a slash, in ascending order.
+	// Dirs returns the distinct first elements of the names that have a slash, in ascending order. It may be
+	// stale like List. A bucket may also return an element whose objects were deleted long ago.
 	Dirs(ctx context.Context) ([]string, error)
 	// Delete removes all versions of an object. It succeeds if there is none.
 	Delete(ctx context.Context, name string) error

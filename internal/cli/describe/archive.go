@@ -23,7 +23,12 @@ func Chains(chains []archive.ChainInfo) string {
 		if c.First == 0 {
 			first = "incomplete"
 		}
-		fmt.Fprintf(table, "%s\t%s\t%s\t%d\t%s\n", c.Name, first, Timestamp(c.Last), c.Rounds, Bytes(c.Bytes))
+		last := Timestamp(c.Last)
+		if c.Archived {
+			first = "archived"
+			last = "archived"
+		}
+		fmt.Fprintf(table, "%s\t%s\t%s\t%d\t%s\n", c.Name, first, last, c.Rounds, Bytes(c.Bytes))
 		for _, g := range c.Gaps {
 			fmt.Fprintf(&notes, "gap: only snapshots and hourly or daily moments from %s to %s\n",
 				Timestamp(g.After), Timestamp(g.Before))

@@ -128,6 +128,9 @@ func backupCheckedText(c control.BackupChecked) string {
 	if c.Intact != 0 {
 		parts = append(parts, "all checksums right at "+Timestamp(c.Intact))
 	}
+	if c.Archived {
+		parts = append(parts, "except for what is archived")
+	}
 	if c.Error != "" {
 		parts = append(parts, "cannot go on: "+oneLine(c.Error))
 	}

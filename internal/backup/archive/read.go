@@ -1,0 +1,286 @@
+package archive
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"dfs/internal/backup/format"
+	"dfs/internal/backup/store"
+	"dfs/internal/leaf/errs"
+)
+
+// This file has the rules by which a reader calls an object damaged or missing (BA6). Both verdicts
+// are of kind errs.Corrupt, and have consequences: a restore gives up the files of such a pack for
+// good. Any other failure keeps the meaning that store.Judge gives it.
+
+// Patience is the store.Policy.Patience of a command, so that a restore of hours outlasts a restart
+// of the server.
+const Patience = 90 * time.Second
+
+// errVanished is the error for an object that has gone together with its chain. It must not count
+// as damage, because the object may be back once the target is mounted again.
+var errVanished = errs.New(errs.Unavailable,
+	"it has disappeared: its chain has expired, or the target is no longer mounted")
+
+// A decoder checks an object, and returns its contents.
+type decoder[T any] = func(name string, object []byte) (T, error)
+
+// read returns what decode makes of an object. It fails with errs.Corrupt if the object is missing
+// or damaged.
+func read[T any](ctx context.Context, c *chain, name string, decode decoder[T]) (none T, _ error) {
+	url := c.Store.Location().URL(name)
+	if o, listed := c.objects[name]; listed {
+		v, err := readListed(ctx, c, o, decode)
+		if store.Judge(err) != store.Gone {
+			return v, err
+		}
+	}
+	o, found, err := c.find(ctx, name)
+	if err != nil {
+		return none, err
+	}
+	if !found {
+		return none, c.explainAbsence(ctx, name)
+	}
+	v, err := readListed(ctx, c, o, decode)
+	if store.Judge(err) == store.Gone {
+		return none, errs.Wrap(errs.Unavailable, errVanished, "%s is listed, but cannot be found", url)
+	}
+	return v, err
+}
+
+// find looks for an object by its name, with the evidence of store.Find.
+func (c *chain) find(ctx context.Context, name string) (_ store.Object, found bool, _ error) {
+	o, err := store.Find(ctx, c.Store, name)
+	if store.Judge(err) == store.Gone {
+		return o, false, nil
+	}
+	return o, err == nil && c.shows(o), c.orVanished(name, err)
+}
+
+// orVanished returns errVanished if the bucket or the directory has gone, and otherwise err.
+func (c *chain) orVanished(name string, err error) error {
+	if errors.Is(err, store.ErrNoStore) {
+		return errs.Wrap(errs.Unavailable, errVanished, "%s", c.Store.Location().URL(name))
+	}
+	return err
+}
+
+// explainAbsence returns the error for an object that the store does not have. The mount point of a
+// share that was unmounted has no objects either, and nor has a chain that has expired meanwhile.
+// So the object counts as missing only if c.witness is still there.
+func (c *chain) explainAbsence(ctx context.Context, name string) error {
+	url := c.Store.Location().URL(name)
+	if c.witness != "" {
+		stays, err := store.Has(ctx, c.Store, c.witness)
+		if err != nil {
+			return c.orVanished(name, err)
+		}
+		if !stays {
+			return errs.Wrap(errs.Unavailable, errVanished, "%s", url)
+		}
+	}
+	return errs.New(errs.Corrupt, "%s is missing", url)
+}
+
+// readListed returns what decode makes of an entry of a listing. The object counts as damaged only if
+// two downloads have the same wrong bytes, because the bytes may also have changed on their way.
+func readListed[T any](ctx context.Context, c *chain, o store.Object, decode decoder[T]) (none T, _ error) {
+	url := c.Store.Location().URL(o.Name)
+	var wrong []byte
+	for isFirst := true; ; isFirst = false {
+		object, err := c.Store.Read(ctx, o)
+		if store.Judge(err) == store.Damaged {
+			return none, errs.New(errs.Corrupt, "%s is damaged: it is too large", url)
+		}
+		if err != nil {
+			return none, c.orVanished(o.Name, err)
+		}
+		v, err := decode(o.Name, object)
+		switch {
+		case err == nil:
+			return v, nil
+		case store.Judge(err) != store.Damaged:
+			return none, errs.Wrap(errs.KindOf(err), err, "cannot read %s", url)
+		case isFirst:
+			wrong = object
+		case bytes.Equal(object, wrong):
+			return none, errs.Wrap(errs.Corrupt, err, "%s is damaged", url)
+		default:
+			return none, errs.Wrap(errs.IO, store.ErrUnreadable, "each download of %s has other bytes", url)
+		}
+	}
+}
+
+// readEither is like read, for an object that is stored twice. It reports damage only if both
+// copies are damaged. If one copy merely cannot be read at present, a later try may still succeed.
+func readEither[T any](ctx context.Context, c *chain, name string, decode decoder[T]) (T, error) {
+	names := format.Copies(name)
+	v, first := read(ctx, c, names[0], decode)
+	meaning := store.Judge(first)
+	switch {
+	case meaning == store.Again && !errors.Is(first, errVanished):
+		// A server may fail for only one object. But if all of the server is down, the reader has
+		// waited long enough.
+		c = c.withStore(store.WithPatience(c.Store, 0))
+	case !slices.Contains([]store.Meaning{store.Damaged, store.Unreadable, store.Archived}, meaning):
+		return v, first
+	}
+	v, second := read(ctx, c, names[1], decode)
+	switch {
+	case second == nil && meaning == store.Archived:
+		return v, nil
+	case second == nil:
+		c.warn(errs.Wrap(errs.KindOf(first), first, "using its copy"))
+		return v, nil
+	case meaning != store.Damaged:
+		return v, first
+	case store.Judge(second) == store.Damaged:
+		return v, errs.New(errs.Corrupt, "%v, and %v", first, second)
+	}
+	return v, second
+}
+
+// withStore returns a chain for reading that uses another Store for the same target.
+func (c *chain) withStore(s store.Store) *chain {
+	a := *c.Archive
+	a.Store = s
+	changed := *c
+	changed.Archive = &a
+	return &changed
+}
+
+// findUnlisted adds to c.objects the objects of some rounds that a stale listing has left out. It
+// stops at the first missing object of each run, which is all that a survey needs.
+func (c *chain) findUnlisted(ctx context.Context, rounds []format.Round) error {
+	var unlisted []format.Run
+	for _, r := range rounds {
+		for _, run := range r.Runs {
+			if !c.listsAllOf(run) {
+				unlisted = append(unlisted, run)
+			}
+		}
+	}
+	get := func(ctx context.Context, i int) (added []store.Object, _ error) {
+		for copies := range c.id.Objects(unlisted[i]) {
+			exists := false
+			for _, name := range copies {
+				if _, listed := c.objects[name]; listed {
+					exists = true
+					continue
+				}
+				o, found, err := c.find(ctx, name)
+				if err != nil {
+					return nil, err
+				}
+				if found {
+					exists = true
+					added = append(added, o)
+				}
+			}
+			if !exists {
+				break
+			}
+		}
+		return added, nil
+	}
+	var added []store.Object
+	err := inOrder(ctx, len(unlisted), sameSize(roundSize), get, func(_ int, objects []store.Object) error {
+		added = append(added, objects...)
+		return nil
+	})
+	for _, o := range added {
+		c.objects[o.Name] = o
+	}
+	return err
+}
+
+func (c *chain) listsAllOf(run format.Run) bool {
+	for copies := range c.id.Objects(run) {
+		for _, name := range copies {
+			if _, listed := c.objects[name]; !listed {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// findLaterRounds adds the rounds after the last listed one. A stale listing lacks the newest
+// objects, and a reader that trusted the listing would pass off an older moment as the latest.
+func (c *chain) findLaterRounds(ctx context.Context) error {
+	for {
+		o, found, err := c.find(ctx, c.id.RoundName(c.count))
+		if !found {
+			return err
+		}
+		c.objects[o.Name] = o
+		c.witness = o.Name
+		c.count++
+	}
+}
+
+// HasChain reports whether a store has any object of a chain. A stale listing cannot hide a chain
+// that has its first round, which is the first of its objects to be written.
+func HasChain(ctx context.Context, s store.Store, id format.Chain) (bool, error) {
+	has, err := store.Has(ctx, s, id.RoundName(0))
+	if has || err != nil {
+		return has, err
+	}
+	objects, err := s.List(ctx, id.Prefix())
+	return len(objects) > 0, err
+}
+
+// ListChains returns the chains of a store, the oldest first. known is a chain that the result must
+// have if the store has it, whatever the listing says. It may be 0.
+func ListChains(ctx context.Context, s store.Store, known format.Chain) (found []format.Chain, _ error) {
+	dirs, err := s.Dirs(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if known != 0 {
+		dirs = append(dirs, known.String())
+	}
+	slices.Sort(dirs)
+	for _, dir := range slices.Compact(dirs) {
+		id, exists := format.ParseChain(dir)
+		if exists {
+			exists, err = HasChain(ctx, s, id)
+		}
+		if err != nil {
+			return nil, err
+		}
+		if exists {
+			found = append(found, id)
+		}
+	}
+	// A stale listing may lack the newest chains, and an older moment would pass for the latest.
+	for len(found) > 0 {
+		next, err := findSuccessor(ctx, s, found[len(found)-1])
+		if next == 0 {
+			return found, err
+		}
+		found = append(found, next)
+	}
+	return nil, nil
+}
+
+// findSuccessor returns the later chain that a chain names, if the store has that chain. Otherwise it returns 0.
+func findSuccessor(ctx context.Context, s store.Store, id format.Chain) (format.Chain, error) {
+	text, err := s.Read(ctx, store.Object{Name: id.NextName()})
+	if store.Judge(err) == store.Again {
+		return 0, err
+	}
+	next, ok := format.ParseChain(string(text))
+	if !ok || next <= id {
+		return 0, nil
+	}
+	exists, err := HasChain(ctx, s, next)
+	if !exists {
+		return 0, err
+	}
+	return next, nil
+}
