@@ -161,6 +161,7 @@
 //	M15  A stable message is delivered immediately where a caller may be waiting for it, and
 //	     everywhere within a few times MaxDeliveryDelay even if nothing more is sent.
 //	M16  Any member that delivers a trim delivers every message that any member had delivered before
-//	     the wedge, even if it has not contributed to the trim. Such a member may stop earlier only at a
-//	     null that PendingSlots has covered to stay within MaxPendingRanges.
+//	     the wedge, even if it has not contributed to the trim.
+//	M17  A sender holds its messages back rather than make the PendingSlots of any member exceed
+//	     MaxPendingRanges. So those are exact, which M16 needs.
 package multicast

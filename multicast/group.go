@@ -174,6 +174,7 @@ type Group struct {
 
 	// Sending.
 	ready            []span      // committed messages that are not yet published
+	runEnds          []uint64    // the slot after each recent run of local messages; see mayPublish
 	writes           []ringWrite // ranges of the local ring that the last step published
 	selector         relaySelector
 	tail             uint64 // total bytes published in the local ring
@@ -323,7 +324,8 @@ func (g *Group) Step(s *sst.Snapshot, now hlc.Timestamp) (*Effects, error) {
 	}
 	g.sendAcks(s, all)
 	g.updateFrontiers(s, now)
-	g.effects.More = g.effects.More || g.releasedMessages != g.outbox.releasedMessages || g.canFree()
+	g.effects.More = g.effects.More || g.releasedMessages != g.outbox.releasedMessages || g.canFree() ||
+		len(g.ready) > 0 && len(g.effects.Deliveries) > 0 // see mayPublish
 	return &g.effects, nil
 }
 

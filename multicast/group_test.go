@@ -552,3 +552,44 @@ func TestMergeNewest(t *testing.T) {
 		}
 	}
 }
+
+// M16 M17: a slow sender beside a fast one, and a member whose acknowledgements reach only the fast one. The
+// pending slots of the others must stay exact, or that member would stop at a null, before delivered messages.
+func TestPendingSlotsStayExact(t *testing.T) {
+	const rounds = 2 * MaxPendingRanges
+	w := newCluster(t, nil, 3, 1<<20)
+	w.install()
+	slow, fast, late := w.nodes[0], w.nodes[1], w.nodes[2]
+	send := func(a *testNode, messages int) {
+		for range messages {
+			if !w.reserve(a, 0, 0) {
+				t.Fatalf("node %d has no room for a message", a.id)
+			}
+			w.commit(a, 0)
+		}
+		w.step(a, true)
+		for _, to := range []*testNode{slow, fast} {
+			for w.transmit(a, to.index, 1<<30) {
+			}
+		}
+	}
+	for range rounds {
+		send(slow, 1)
+		send(fast, 3)
+		send(slow, 0) // skips slots
+	}
+	for _, a := range []*testNode{slow, fast} {
+		listed := uint64(0)
+		for _, r := range a.g.PendingSlots()[slow.index] {
+			listed += r[1] - r[0]
+		}
+		if published := a.g.members[slow.index].q.last; listed != uint64(published) || published == 0 {
+			t.Errorf("node %d lists %d slots for %d messages", a.id, listed, published)
+		}
+	}
+
+	w.quiesce() // the late member catches up, and the held messages follow
+	if late.seen != 4*rounds {
+		t.Errorf("%d of %d messages were delivered", late.seen, 4*rounds)
+	}
+}

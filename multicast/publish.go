@@ -3,6 +3,7 @@ package multicast
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
 	"dfs/internal/leaf/hlc"
 	"dfs/versionlog/record"
@@ -58,13 +59,49 @@ func (g *Group) requiredSlots() uint64 {
 	return want
 }
 
-// publish assigns slots and timestamps to all collected messages, then adds the nulls that the null
-// rule requires.
+// mayPublish reports whether the collected messages may take the next slots (M17).
+//
+// A run is a sequence of one sender's messages without a null between them. A trim lists each run that some
+// member may lack, and has room for MaxPendingRanges. A slow sender beside a fast one begins a run with each
+// message, so the rings alone would allow far more. A sender that has used its share therefore waits until it has
+// logged its oldest run. The messages that collect meanwhile form a single run, so the wait costs no throughput.
+//
+// A peer knows that a run is stable from the sender's column Delivered. A snapshot may show that column of one
+// push with the column Sent of a later push, and so the runs of both. The share is half as large for that reason.
+func (g *Group) mayPublish() bool {
+	n := len(g.members)
+	share := max(MaxPendingRanges/(2*n), 1)
+	if len(g.runEnds) < share || g.runEnds[len(g.runEnds)-1] == g.members[g.self].received {
+		return true
+	}
+	logged := func(end uint64) bool { return Slot((end-1)*uint64(n)+uint64(g.self)) < g.Applied() }
+	g.runEnds = slices.DeleteFunc(g.runEnds, logged)
+	return len(g.runEnds) < share
+}
+
+// publish publishes the collected messages if it may, and then adds the nulls that the null rule requires.
 func (g *Group) publish(now hlc.Timestamp) {
+	own := &g.members[g.self]
+	sent := own.received
+	if len(g.ready) > 0 && g.mayPublish() {
+		sent = g.publishMessages(now)
+	}
+	g.willWant = 0
+	own.seen = max(sent, g.requiredSlots())
+	own.received = own.seen
+	g.table.SetQuiet(g.col.sent, own.received) // nulls piggyback on the acknowledgement
+	g.table.SetQuiet(g.col.received[g.self], own.received)
+}
+
+// publishMessages assigns slots and timestamps to all collected messages, and returns the next slot.
+func (g *Group) publishMessages(now hlc.Timestamp) (sent uint64) {
 	own := &g.members[g.self]
 	n := uint64(len(g.members))
 	ring := uint64(len(own.ring))
-	sent := own.received
+	sent = own.received
+	if last := len(g.runEnds) - 1; last >= 0 && g.runEnds[last] == sent { // the run goes on
+		g.runEnds = g.runEnds[:last]
+	}
 	for _, p := range g.ready {
 		off := p.start & (ring - 1)
 		if p.pad > 0 {
@@ -87,16 +124,11 @@ func (g *Group) publish(now hlc.Timestamp) {
 		g.backlog.add(own.q.at(own.q.last - 1))
 		sent++
 	}
-	if len(g.ready) > 0 {
-		g.acked = max(g.acked, Slot((sent-1)*n+uint64(g.self)+1))
-		g.ready = g.ready[:0]
-		g.table.Set(g.col.tail, g.tail) // triggers a push to all peers
-		g.promise(own.stamp)
-		g.WantPersisted(g.willWant)
-	}
-	g.willWant = 0
-	own.seen = max(sent, g.requiredSlots())
-	own.received = own.seen
-	g.table.SetQuiet(g.col.sent, own.received) // nulls piggyback on the acknowledgement
-	g.table.SetQuiet(g.col.received[g.self], own.received)
+	g.runEnds = append(g.runEnds, sent)
+	g.acked = max(g.acked, Slot((sent-1)*n+uint64(g.self)+1))
+	g.ready = g.ready[:0]
+	g.table.Set(g.col.tail, g.tail) // triggers a push to all peers
+	g.promise(own.stamp)
+	g.WantPersisted(g.willWant)
+	return sent
 }

@@ -36,7 +36,7 @@ func (g *Group) ReceivedVector(dst []uint64) []uint64 {
 // A member that did not contribute to the trim may lack slots below it. pending is the result of
 // PendingSlots on a member that did contribute, and tells which of those slots hold messages. The
 // member stops at the first message that it lacks. So it delivers a prefix of the survivors' sequence,
-// and within the limit that M16 states, that prefix has all that any member delivered before the wedge.
+// and that prefix has all that any member delivered before the wedge (M16).
 //
 // Repeating a trim delivers nothing. Trim returns errs.Corrupt if an argument is malformed, or if trim
 // differs from an earlier one or excludes a delivered message (M12). It panics if the group is not
@@ -94,8 +94,9 @@ const MaxPendingRanges = 1024
 // message and skips a slot of its own that precedes the message, but B's push reaches only C. B and C
 // then deliver the message. A has the message too, but must learn from B or C that B's slot is a null.
 //
-// If there would be more than MaxPendingRanges ranges, the last range of each sender also covers the
-// nulls between its newest messages. A member that has missed such a null may stop there.
+// The senders keep the ranges within MaxPendingRanges (M17). Only a sender of a release before 0.3.0 can
+// exceed its share. The last range of each sender then also covers the nulls between its newest
+// messages, and a member that has missed such a null may stop there, as if it had crashed.
 func (g *Group) PendingSlots() [][][2]uint64 {
 	n := uint64(len(g.members))
 	pending := make([][][2]uint64, n)

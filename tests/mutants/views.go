@@ -62,6 +62,8 @@ var membership = []mutant{
 		"r.Rings = c.rings", "r.Rings.Received = make([]uint64, len(c.rings.Received))"),
 	one("missing slots below the trim are skipped", "./multicast TestScripts", "multicast/wedge.go",
 		"missing < trim[i] {", "missing > trim[i] {"),
+	one("a sender exceeds its share of the pending slots", "./multicast TestPendingSlotsStayExact", "multicast/publish.go",
+		"len(g.ready) > 0 && g.mayPublish()", "len(g.ready) > 0"),
 	one("a late survivor skips a message that it has missed", "./multicast TestTrimSkipsMissedNulls", "multicast/wedge.go",
 		"return max(r[0], start)", "return r[1]"),
 	one("a late survivor stops at a null that it has missed", "./shards TestLateSurvivorPassesMissedNull",

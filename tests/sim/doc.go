@@ -45,7 +45,6 @@
 //	     not a quorum, or if no witness took part in the last ballot on the view's end. A witness
 //	     was a member in its current incarnation. Log truncation removes only such operations. Operations
 //	     that a completed Sync covers, or that precede a view that delivered anything, are never lost.
-//	     The check makes no exception for multicast.MaxPendingRanges (M16).
 //	W5   SST words never decrease, and Persisted never exceeds what is on the replica's disk.
 //	W6   Replica states and call results match a model that applies the total order.
 //	W7   A current read sees every operation that completed, or was seen by a read on any node,
