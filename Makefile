@@ -61,7 +61,7 @@ PART ?= 0
 export DFS_SEED := $(SEED)
 seeded = DFS_SEED=$(or $(SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
 
-.PHONY: help build package demo test long check race faults posix suites systemd ui csi sim model soak mutants bench benchmarks peers lab lab-programs lint fuzz clean shim prepare prepare-race prepare-tests precompile runner
+.PHONY: help build package demo test long check race faults posix suites systemd ui csi sim new-seeds model soak mutants bench benchmarks peers lab lab-programs lint fuzz clean shim prepare prepare-race prepare-tests precompile runner
 .PHONY: fixtures prepare-posix posix-three posix-five posix-clients
 .PHONY: dist soak-dist image kubernetes kubernetes-cluster kubernetes-programs
 .PHONY: soak-groups soak-objects soak-leases soak-engine soak-clusters soak-long soak-kernels soak-s3 soak-fuzz soak-mutants
@@ -219,6 +219,16 @@ sim: runner ## simulate whole clusters: the seeds after those of test and long u
 	$(call simulate,./tests/sim/groups,Objects|Upgrades$(if $(SEED),,|LostViews|Copies|Disks),30,$(SEEDS) / 2)
 	$(call simulate,./tests/sim/groups,Leases|Walks|Confinement|WriteBack|Jobs|Rights|Striping$(if $(SEED),,|Formation|Disasters|Images),30,$(SEEDS) / 5)
 
+# Each commit gets seeds of its own, so that CI keeps exploring, and a failure can be replayed from the commit alone.
+commit_seed = $(shell printf %d 0x$$(git rev-parse HEAD 2>/dev/null | cut -c1-10 | grep . || echo 1))
+NEW_SEEDS ?= 5
+unseeded_tests := Scaling|IdleTraffic|CostOf|SameSeed|RecoveryOf|SyncOn
+
+new-seeds: runner ## NEW_SEEDS=5 seeds of every scenario of the simulators, from the commit's hash or from FROM=1000
+	$(runner) -v -timeout=0 ./tests/sim -- -test.run='^TestSim$$' -first=$(or $(FROM),$(commit_seed)) -seeds=$(NEW_SEEDS)
+	$(runner) -v -timeout=0 ./tests/sim/groups -- -test.skip='$(unseeded_tests)' \
+		-first=$(or $(FROM),$(commit_seed)) -seeds=$(NEW_SEEDS)
+
 SOAK ?= groups objects leases engine clusters long kernels s3 dist fuzz mutants
 soak_sim = $(gotest) -v -timeout 0 $(1) -run '^$(2)$$' -args -first=$(FIRST) -seeds=$(SOAK_SEEDS)
 
@@ -230,6 +240,7 @@ soak-groups: prepare
 	$(call soak_sim,./tests/sim/groups,TestReadAhead) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestDisasters) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestMissedMoves) -failures=100
+	$(call soak_sim,./tests/sim/groups,TestIncarnations) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestFormation) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestUpgrades) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestStriping) -failures=100

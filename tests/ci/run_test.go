@@ -12,7 +12,7 @@ import (
 // allSteps lists the first argument of each command that a full run executes. Some run at the same time.
 const allSteps = firstPart + " sim race faults long posix-three"
 
-const firstPart = "build test faults long posix-clients systemd lab ui csi demo precompile model mutants fuzz lint"
+const firstPart = "build test faults long posix-clients systemd lab ui csi demo precompile model new-seeds mutants fuzz lint"
 
 func must(t *testing.T, err error) {
 	t.Helper()
@@ -38,26 +38,26 @@ func TestRun(t *testing.T) {
 		out  string
 	}
 	cases := []testCase{
-		{name: "all pass", ran: allSteps, out: "20 passed, 0 failed, 0 skipped, 0 left out"},
-		{name: "slow machine", env: "CI_AIM=0", ran: firstPart, out: "15 passed, 0 failed, 0 skipped, 5 left out"},
+		{name: "all pass", ran: allSteps, out: "21 passed, 0 failed, 0 skipped, 0 left out"},
+		{name: "slow machine", env: "CI_AIM=0", ran: firstPart, out: "16 passed, 0 failed, 0 skipped, 5 left out"},
 		{name: "slow machine, and a failure", env: "CI_AIM=0", stub: "[ $1 != lab ]", ran: firstPart, code: 1},
 		{name: "slow machine, and selected", args: "race", env: "CI_AIM=0", ran: "race", out: "1 passed"},
 		{name: "second part fails", stub: `[ "$2" != PART=2 ]`, ran: allSteps, code: 1, out: "long-2 FAILED"},
 		{name: "selected", args: "race lint", ran: "race lint", out: "2 passed"},
 		{name: "unknown step", args: "lint rase", code: 2, out: "no step rase"},
 		{name: "tests may not skip", args: "test", stub: `[ -n "$DFS_NO_SKIP" ]`, ran: "test"},
-		{name: "build fails", stub: "exit 1", ran: "build", code: 1, out: "0 passed, 1 failed, 19 skipped"},
+		{name: "build fails", stub: "exit 1", ran: "build", code: 1, out: "0 passed, 1 failed, 20 skipped"},
 		{name: "exit 75", args: "lab", stub: "exit 75", ran: "lab", code: 1, out: "lab FAILED"},
 		{name: "failed tests", args: "race", stub: `printf -- '--- FAIL: TestA (1s)\nFAIL\tdfs/a\t1s\n'; exit 1`,
 			ran: "race", code: 1, out: "of CPU: TestA, dfs/a\n\n0 passed"},
-		{name: "no time left", env: "CI_TIMEOUT=0", code: 1, out: "0 failed, 20 skipped"},
+		{name: "no time left", env: "CI_TIMEOUT=0", code: 1, out: "0 failed, 21 skipped"},
 		{name: "hang", args: "race", env: "CI_STEP_TIMEOUT=2", stub: "ulimit -c 0; exec sleep 600",
 			ran: "race", code: 1, out: "timed out"},
 	}
 	for _, step := range slices.Compact(slices.Sorted(slices.Values(strings.Fields(allSteps)[1:]))) {
 		failOnce := `[ $1 != ` + step + ` ] || [ -e failed ] || { : >failed; exit 1; }`
 		cases = append(cases,
-			testCase{name: "flaky " + step, stub: failOnce, ran: allSteps, code: 1, out: "19 passed, 1 failed"})
+			testCase{name: "flaky " + step, stub: failOnce, ran: allSteps, code: 1, out: "20 passed, 1 failed"})
 	}
 	scripts, err := filepath.Abs("../../.ci")
 	must(t, err)
