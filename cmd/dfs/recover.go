@@ -240,6 +240,10 @@ func recoveredGroups(r datadir.Recovered) (lines []string) {
 	for _, g := range r.Stale {
 		lines = append(lines, fmt.Sprintf("group %d has only replicas that are out of date", g))
 	}
+	for _, g := range r.Unreadable {
+		lines = append(lines, fmt.Sprintf("group %d: the replica on node %d cannot be read; if its disk can come back, "+
+			"repeat this command with that disk, or the group may continue from an older copy", g, r.Node))
+	}
 	for _, g := range r.Replicas {
 		text := fmt.Sprintf("group %d: node %d has the changes up to %v", g.Group, r.Node, g.Upto)
 		if len(g.Others) > 0 {

@@ -250,7 +250,7 @@ func (n *instance) openRoot() (_ views.View, err error) {
 func (n *instance) openRouter() {
 	n.registry = registry.New(registry.NewStore(n.root, nil), nil)
 	n.router = router.New(router.Config{
-		Self: n.cfg.ID, Incarnation: n.data.Incarnation, Shards: n.data.Shards,
+		Self: n.cfg.ID, Incarnation: n.data.Incarnation, MustClaim: true, Shards: n.data.Shards,
 		Send: func(to ids.NodeID, msg *buffers.Ref) {
 			n.mux.Messages().Send(to, msg.Bytes())
 			n.mux.Messages().Flush()

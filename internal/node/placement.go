@@ -20,7 +20,8 @@ func (n *instance) openPlacement() {
 			RebuildAfter: time.Duration(n.cfg.RebuildAfter),
 		},
 		Root: n.engine, Registry: n.registry, Router: n.router, Locals: n.locals, Disks: n.diskRecords,
-		Clock: n.clock.Time, Monotonic: sched.SinceBoot, Logger: n.log, Report: n.api.report, Recovered: recovered,
+		Clock: n.clock.Time, Monotonic: sched.SinceBoot, Logger: n.log, Report: n.api.report,
+		Recovered: recovered, Evidence: n.data.Evidence(),
 	})
 	n.api.placement = n.placement
 }

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"slices"
 
@@ -11,6 +12,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/namespace/retain"
+	"dfs/shards/group"
 	"dfs/shards/registry"
 	"dfs/views"
 )
@@ -27,10 +29,26 @@ func (n *instance) noteRecovery(first views.View) {
 	}
 }
 
+// hostReplicas runs the replicas of the groups other than the root until ctx ends. After dfs node recover it first
+// waits for the other survivors (AR10).
+func (n *instance) hostReplicas(ctx context.Context) {
+	if n.placement.AwaitRecords(ctx) != nil {
+		return
+	}
+	if err := n.data.ClearEvidence(); err != nil { // after a restart, the node need not wait again
+		n.engine.Abandon(err)
+		return
+	}
+	n.host.Run(ctx)
+}
+
 // finishRecovery records that the cluster may have missed the changes in a gap. The survivors of
-// dfs node recover cannot tell whether the lost nodes went on without them.
-func (n *instance) finishRecovery(ctx context.Context, gap hlc.Gap) error {
+// dfs node recover cannot tell whether the lost nodes went on without them. senders are those that the groups know.
+func (n *instance) finishRecovery(ctx context.Context, gap hlc.Gap, senders group.Senders) error {
 	if err := registry.NoteGivenUp(ctx, n.registry); err != nil {
+		return err
+	}
+	if err := n.reserveSenders(ctx, senders); err != nil {
 		return err
 	}
 	missed := retain.Missed{Since: gap.After, Until: gap.Before}
@@ -46,6 +64,26 @@ func (n *instance) finishRecovery(ctx context.Context, gap hlc.Gap) error {
 		return err
 	}
 	return n.data.ClearRecovered()
+}
+
+// reserveSenders keeps the cluster from using an ID or an incarnation again that the registry has forgotten. The
+// groups would take the new sender's operations for repetitions, and report success without applying them.
+//
+// A node that is not in the cluster gets a fence, because the root group's log may have lost its claim too (RT18).
+func (n *instance) reserveSenders(ctx context.Context, senders group.Senders) (err error) {
+	for _, id := range slices.Sorted(maps.Keys(senders)) {
+		switch {
+		case id.IsClient():
+			err = n.clients.server.Reserve(ctx, id, senders[id])
+		case !slices.Contains(n.engine.Members(), id):
+			err = errors.Join(n.members.ReserveIDs(ctx, id),
+				registry.Fences{Client: n.registry}.Raise(ctx, group.Fence{Origin: id, Mount: senders[id]}))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // markUnwrittenFiles declares the files lost that were created in a gap and have no contents. A survivor may

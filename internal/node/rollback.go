@@ -9,6 +9,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/shards"
+	"dfs/shards/registry"
 )
 
 // openLandmarks loads what the node knows to have been durable (package landmark).
@@ -29,9 +30,13 @@ func (n *instance) openLandmarks() (err error) {
 
 // onRouterStopped ends the incarnation. The node then starts another incarnation, except after a rollback.
 func (n *instance) onRouterStopped(err error) {
-	if errors.Is(err, errs.RolledBack) {
+	snapshot, _ := n.registry.Snapshot()
+	switch fenced, _ := registry.Get[uint32](snapshot, registry.FenceKey(n.cfg.ID)); {
+	case errors.Is(err, errs.RolledBack):
 		n.engine.Abandon(&groupError{err})
-	} else {
+	case fenced > n.data.Incarnation: // a predecessor's fence, which would stop the next incarnations too
+		n.engine.Abandon(&shards.IncarnationError{Last: fenced})
+	default:
 		n.engine.Abandon(&fencedError{err})
 	}
 }

@@ -47,6 +47,7 @@ func (n *instance) serve(ctx context.Context) error {
 	}()
 	n.background.Go(func() { n.api.withReplica(group.Root, func(r localReplica) { n.api.tend(engineCtx, r) }) })
 	n.background.Go(func() { n.router.Run(engineCtx) })
+	n.background.Go(func() { n.router.Claim(engineCtx, n.root) })
 	n.background.Go(func() { n.registry.Run(engineCtx) })
 	n.background.Go(func() { n.reassemble(engineCtx) })
 	n.background.Go(func() { n.whenAssembled(engineCtx, n.placement.Run) })
@@ -59,7 +60,7 @@ func (n *instance) serve(ctx context.Context) error {
 	n.background.Go(func() { n.api.finalizer.Run(engineCtx) })
 	n.members.Start(engineCtx)
 	var hosting sync.WaitGroup
-	hosting.Go(func() { n.whenAssembled(engineCtx, n.host.Run) })
+	hosting.Go(func() { n.whenAssembled(engineCtx, n.hostReplicas) })
 	defer func() {
 		n.hub.Close()
 		stopEngine()
@@ -247,15 +248,16 @@ func (n *instance) initialize(ctx context.Context) error {
 	case <-ctx.Done():
 		return tasks.Interrupted(ctx)
 	}
-	if err := n.placement.Reconcile(ctx); err != nil {
+	senders, err := n.placement.Reconcile(ctx)
+	if err != nil {
 		return err
 	}
 	if err := n.awaitReplicas(ctx); err != nil {
 		return err
 	}
-	err := n.apply(ctx, "create the root directory", ids.Namespace, newRoot().Encode())
+	err = n.apply(ctx, "create the root directory", ids.Namespace, newRoot().Encode())
 	if missed, recovered := n.data.Recovered(); err == nil && recovered {
-		err = n.finishRecovery(ctx, hlc.Gap{After: missed.From, Before: cmp.Or(missed.Until, hlc.Latest)})
+		err = n.finishRecovery(ctx, hlc.Gap{After: missed.From, Before: cmp.Or(missed.Until, hlc.Latest)}, senders)
 	}
 	if err == nil {
 		err = n.releaseFormerHolders(ctx)

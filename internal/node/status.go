@@ -157,11 +157,8 @@ func (c *controlAPI) waitReason(ctx context.Context) string {
 		g := slices.Min(slices.Collect(maps.Keys(failures)))
 		return cmp.Or(c.replicaReason(ctx), fmt.Sprintf("the replica of group %d has failed: %v", g, failures[g]))
 	}
-	if g, waits := c.placement.AwaitedGroup(); waits {
-		return cmp.Or(c.replicaReason(ctx),
-			fmt.Sprintf("the recovery needs a replica of group %d, which may have the last copy of some files", g))
-	}
-	return cmp.Or(c.replicaReason(ctx), "waiting for a current replica of the group that holds the namespace")
+	return cmp.Or(c.replicaReason(ctx), c.placement.RecoveryWait(),
+		"waiting for a current replica of the group that holds the namespace")
 }
 
 // replicaReason describes the first of the node's replicas of files that does not work normally, if any.

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/node/clients"
 	"dfs/internal/node/rebalance"
 	"dfs/shards"
+	"dfs/shards/group"
 	"dfs/shards/registry"
 	"dfs/shards/router"
 )
@@ -61,12 +62,7 @@ func (c *cluster) Capacity() shards.Capacity { return c.placement.Capacity() }
 // Fence records a fence in the registry, and then applies it to the groups that exist. A mount that
 // learns of a later group learns of the fence with it (router.Routes.Fenced).
 func (c *cluster) Fence(ctx context.Context, node ids.NodeID, incarnation uint32) error {
-	err := registry.Update(ctx, c.registry, registry.FenceKey(node), func(old *uint32) (*uint32, error) {
-		if old != nil && *old > incarnation {
-			return old, nil
-		}
-		return &incarnation, nil
-	})
+	err := registry.Fences{Client: c.registry}.Raise(ctx, group.Fence{Origin: node, Mount: incarnation})
 	if err == nil {
 		err = c.placement.RefreshRoutes(ctx)
 	}

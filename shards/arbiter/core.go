@@ -245,7 +245,8 @@ func (in *Input) restored() bool {
 // takeOver starts an epoch that names this node alone.
 //
 // The log may have records of a view that neither the replica nor the registry knows: the replica was catching up
-// with that view, and a forced recovery has turned the registry back. The epoch must not use its number again.
+// with that view, a forced recovery has turned the registry back, and the replica's disk did not work then
+// (AR10). The epoch must not use that view's number again.
 func (c *Core) takeOver(in Input) Action {
 	s := in.Standing
 	r := in.Record

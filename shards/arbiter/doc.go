@@ -55,4 +55,6 @@
 //	     If the members are lost before the replacement has joined, the group waits for the original.
 //	AR9  A member of the registered view whose log lacks the registered landmark neither confirms a view nor
 //	     takes over. It has been rolled back, and the other groups have not.
+//	AR10 After a forced recovery no replica runs until each survivor has amended the records with the views
+//	     that its replicas know (Record.Amend). So a record is never older than a log.
 package arbiter

@@ -29,18 +29,26 @@ func (s *Session) mayLackFences(q *wire.Request) bool {
 
 // syncFenced submits the fences that the group lacks, and then calls sync.
 func (s *Session) syncFenced(q *wire.Request) {
-	if err := s.applyFences(q.Skipped > s.replica.SkippedFences()); err != nil {
+	if err := s.applyFences(q.Skipped); err != nil {
 		s.fail(q, err)
 	} else {
 		s.sync(q)
 	}
 }
 
-func (s *Session) applyFences(current bool) error {
+// applyFences gives the group the fences of the registry. skipped is the router's value of group.SkipCounter.
+func (s *Session) applyFences(skipped uint32) error {
 	ctx := s.Context()
-	fences, err := s.gateway.cfg.Fences.List(ctx, current)
+	behind := skipped > s.replica.SkippedFences()
+	fences, err := s.gateway.cfg.Fences.List(ctx, behind)
 	if err != nil {
 		return errs.Wrap(errs.Unavailable, err, "list the fences")
+	}
+	reaches := func(f group.Fence) bool { return f.Origin == group.SkipCounter && f.Mount >= skipped }
+	// A node has its count from a group, whose own node is about to restore that count. A client may have
+	// its count from before a forced recovery, and would wait for ever.
+	if behind && s.origin.IsClient() && !slices.ContainsFunc(fences, reaches) {
+		return errs.New(errs.Fenced, "the cluster was recovered by force, and has lost changes that this mount had seen")
 	}
 	if !s.replica.Acquire() {
 		return errClosed

@@ -2,11 +2,15 @@ package group
 
 import (
 	"cmp"
+	"context"
+	"encoding/binary"
+	"slices"
 	"sync/atomic"
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/shards"
 	"dfs/shards/statemachine"
 )
@@ -118,6 +122,27 @@ func (r *Replica) OwnsAll() bool { return int(r.machine.owned.Load()) == len(r.m
 // HasFence reports whether the replica has applied f, or a later fence of its origin.
 func (r *Replica) HasFence(f Fence) bool {
 	return fenceOf(r.Index.At(system, hlc.Latest), f.Origin) >= f.Mount
+}
+
+// Sync waits until the replica has applied all completed operations, and they are durable.
+func (r *Replica) Sync(ctx context.Context, sched *tasks.Scheduler) error {
+	synced, err := r.Engine.SyncAsync()
+	if err == nil {
+		sched.Expect(ctx, synced.Ready)
+		_, err = synced.Wait(ctx)
+	}
+	return err
+}
+
+// Fences returns the fences that the replica has applied. The one for SkipCounter comes last.
+func (r *Replica) Fences() (all []Fence) {
+	r.Index.At(system, hlc.Latest).Scan([]byte{tableFence}, []byte{tableFence + 1}, func(key, value []byte) bool {
+		mount, _ := binary.Uvarint(value)
+		all = append(all, Fence{Origin: ids.NodeID(binary.BigEndian.Uint32(key[1:])), Mount: uint32(mount)})
+		return true
+	})
+	slices.Reverse(all)
+	return all
 }
 
 // SkippedFences returns the group's value of SkipCounter, without blocking.

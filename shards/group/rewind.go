@@ -155,12 +155,7 @@ func (r *Replica) Rewind(
 			}
 		}
 	}
-	synced, err := r.Engine.SyncAsync()
-	if err == nil {
-		sched.Expect(ctx, synced.Ready)
-		_, err = synced.Wait(ctx)
-	}
-	return err
+	return r.Sync(ctx, sched)
 }
 
 // rewindSteps returns the steps that bring a subgroup from the state s to its assignment.

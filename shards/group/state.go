@@ -156,15 +156,29 @@ func HoldingsOf(x *index.Index, g ids.Group, dataShards int) Holdings {
 			h.Shards[sub] = s.holding()
 		}
 	}
-	own.Scan([]byte{tableLane}, []byte{tableLane + 1}, func(key, _ []byte) bool {
-		if origin := ids.NodeID(binary.BigEndian.Uint32(key[1:])); origin.IsClient() {
+	for origin := range SendersOf(x) {
+		if origin.IsClient() {
 			h.LastClient = max(h.LastClient, origin)
 		} else {
 			h.LastNode = max(h.LastNode, origin)
 		}
+	}
+	return h
+}
+
+// Senders has the highest incarnation of each node and client that has sent an operation.
+type Senders map[ids.NodeID]uint32
+
+// SendersOf returns the senders that the index of a replica knows.
+func SendersOf(x *index.Index) Senders {
+	all := Senders{}
+	x.At(system, hlc.Latest).Scan([]byte{tableLane}, []byte{tableLane + 1}, func(key, value []byte) bool {
+		origin := ids.NodeID(binary.BigEndian.Uint32(key[1:]))
+		lane := codec.NewDecoder(value)
+		all[origin] = max(all[origin], lane.Uint32())
 		return true
 	})
-	return h
+	return all
 }
 
 var skippedKey = []byte{tableSkipped}

@@ -178,15 +178,8 @@ func (mv Mover) begin(ctx context.Context, m Spec, sub ids.Subgroup, attempt uin
 	return err != nil, nil
 }
 
-// syncSource waits until the local replica has applied all completed operations, and they are
-// durable.
 func (m *transfer) syncSource(ctx context.Context) error {
-	p, err := m.source.Engine.SyncAsync()
-	if err == nil {
-		m.mover.Scheduler.Expect(ctx, p.Ready)
-		_, err = p.Wait(ctx)
-	}
-	return err
+	return m.source.Sync(ctx, m.mover.Scheduler)
 }
 
 // copyRound copies what the destination lacks of the operations completed so far.

@@ -22,6 +22,9 @@ type Config struct {
 	Incarnation uint32 // at least 1, and higher with each router of this node or client
 	Shards      int    // number of data shards
 
+	// MustClaim says that the node has chosen Incarnation itself. The lanes then wait for Router.Claim.
+	MustClaim bool
+
 	// Send sends a message of at most wire.MaxMessage bytes to a node, in order, or drops the message if
 	// there is no link. Send owns msg, but must not modify its bytes. It must be safe for concurrent
 	// use, and must neither block nor call the router.

@@ -87,6 +87,10 @@
 // opens a new session, it gives its group the missing fences. The skipped group thus has the fence
 // before the new holder uses that group (RT10).
 //
+// A forced recovery can turn the registry's counter back. A router that knows a higher count could then open
+// no session, because no gateway would find the count to give to its group. So the nodes copy their groups'
+// fences back into the registry (registry.Fences.Raise), and a gateway stops a client whose count is still higher.
+//
 // # Formats
 //
 // The active data format travels like the clock. Every request and every response names the format that
@@ -158,4 +162,6 @@
 //	RT16  An operation takes effect only if all calls in its SubmitOptions.After have succeeded. From
 //	      dataformat.Conditions on, the lane need not wait for their results, because the group checks them.
 //	RT17  An amended operation keeps its place in the lane's order.
+//	RT18  A node sends no operation under an incarnation that the root group's log lacks. So its successor
+//	      cannot choose that incarnation again, even without the node's data directory.
 package router

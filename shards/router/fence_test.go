@@ -52,3 +52,30 @@ func TestFenceSkipsGroup(t *testing.T) {
 		t.Errorf("append after the fence: %v, and the file has %q", err, got)
 	}
 }
+
+// RT10: a client knows a count of skips that a forced recovery has taken from the registry. No gateway can give that
+// count to its group, so the client must stop, and not ask for sessions for ever.
+func TestClientKnowsLostSkips(t *testing.T) {
+	fences := &staleFences{}
+	c := routertest.New(t, routertest.Config{
+		App: fsmachine.Machine{}, Shards: 1, Groups: 3,
+		Router: router.Config{Query: filecluster.ReadFile, Fences: fences},
+	})
+	c.Move(2, 0)
+	c.Move(3, 1)
+	c.Hold(1, 3)
+	if err := c.Router(1).Fence(t.Context(), filecluster.Outsider, 2); err != nil {
+		t.Fatal(err)
+	}
+	client := c.Router(ids.ClientID(1))
+	filecluster.Do(t, client, ids.Namespace, locks.NoOp())
+
+	fences.skipped.Store(0)
+	call, err := client.Foreground().Submit(t.Context(), 1, filecluster.AppendOp, []byte("x"), plain)
+	if err == nil {
+		_, err = call.Wait(t.Context())
+	}
+	if !errors.Is(err, errs.Fenced) {
+		t.Errorf("a write to the group that lacks the count: %v, want a fence", err)
+	}
+}

@@ -445,6 +445,9 @@ func (s *Lane) maySendLocked(call *Call) bool {
 	if s.sent > 0 && (c != s.conn || s.probing || !slices.Contains(s.groupLocked(c).owned, call.sub)) {
 		return false
 	}
+	if s.router.unclaimed { // RT18
+		return false
+	}
 	if s.amending || s.mustAwaitGuardLocked() || slices.ContainsFunc(call.after, s.mustAwaitLocked) {
 		return false
 	}

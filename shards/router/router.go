@@ -56,6 +56,7 @@ type Router struct {
 	lanes     [wire.NumLanes]Lane
 	nodeCalls nodeCalls
 	skipped   uint32 // highest value of group.SkipCounter seen
+	unclaimed bool   // see Claim
 	lastID    uint64 // of sessions and requests
 	sleepers  []sleeper
 	holds     []*hold
@@ -77,6 +78,7 @@ func New(cfg Config) *Router {
 	r.nodeCalls.router = r
 	r.nodeCalls.peers = map[ids.NodeID]*rpc.Calls[*nodeCall]{}
 	r.mount.Store(cfg.Incarnation)
+	r.unclaimed = cfg.MustClaim
 	r.fresh = make([]freshness, cfg.Shards+1)
 	r.fetchSlots = make(chan struct{}, maxFetches)
 	r.observer.Store(&group.Observer{

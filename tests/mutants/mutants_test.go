@@ -134,6 +134,7 @@ var groupTests = map[string]string{
 	disks:      "TestDisks",
 	formation:  "TestFormation",
 	disasters:  "TestDisasters",
+	wipes:      "TestIncarnations",
 	images:     "TestImages",
 	upgrades:   "TestUpgrades",
 	striping:   "TestStriping",
@@ -165,7 +166,7 @@ func (b *binaries) run(t *testing.T, by string, number int, seeds, replay string
 	case groups:
 		args = append(args, "-seeds="+seeds+"0")
 	case objects, tenants, walkers, confined, sharers, chains, scripts, reapers, disks, formation, disasters, images,
-		upgrades, striping, shells, chronicles:
+		upgrades, striping, shells, chronicles, wipes:
 		args = append(args, "-seeds="+seeds)
 	case copies:
 		args = append(args, "-seeds="+seeds+"0", "-with=copies", "-stop") // one seed in seven qualifies

@@ -15,7 +15,7 @@ type edit struct{ file, old, new string }
 // Values of mutant.by that select tests/sim: all seeds, or only those with state transfers; or
 // tests/sim/groups, alone, with replicated objects, with leases, with walks of paths, with confined
 // clients, with rights, with open files, with several disks, with nodes that join, with nodes and disks that are lost,
-// with striped files, with programs on whole mounts, or with random histories.
+// with nodes that reuse incarnations, with striped files, with programs on whole mounts, or with random histories.
 const (
 	groups     = "groups"
 	objects    = "objects"
@@ -29,6 +29,7 @@ const (
 	disks      = "disks"
 	formation  = "formation"
 	disasters  = "disasters"
+	wipes      = "wipes"
 	images     = "images"
 	upgrades   = "upgrades"
 	striping   = "striping"

@@ -388,6 +388,32 @@ func TestNoClientDuringRecovery(t *testing.T) {
 	c.want(errs.OK, home, link)
 }
 
+// A forced recovery has turned the registry back, and the groups know later incarnations and clients.
+func TestReserve(t *testing.T) {
+	c := newCluster(t)
+	_, home := c.mounted()
+	for id, incarnation := range []uint32{1: 5, 2: 1, 3: 2} {
+		if id == 0 {
+			continue
+		}
+		if err := home.Reserve(t.Context(), ids.ClientID(uint32(id)), incarnation); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if last := home.LastID(); last != ids.ClientID(3) {
+		t.Errorf("the last ID is that of client %d, want 3", last.ClientNumber())
+	}
+	c.want(errs.Fenced, home, clientlink.Hello{Action: clientlink.Link, Incarnation: 5})
+	w := c.want(errs.OK, home, clientlink.Hello{Action: clientlink.Mount, Directory: "b", Nonce: "next"})
+	if w.Incarnation != 6 {
+		t.Errorf("the next mount has incarnation %d, want 6", w.Incarnation)
+	}
+	if err := home.Reserve(t.Context(), ids.ClientID(1), 6); err != nil { // by a slower survivor
+		t.Fatal(err)
+	}
+	c.want(errs.OK, home, clientlink.Hello{Action: clientlink.Link, Incarnation: 6})
+}
+
 // CN2: an incarnation inherits only the current mount, and a fence of that mount ends it too.
 func TestInheritedMount(t *testing.T) {
 	c := newCluster(t)

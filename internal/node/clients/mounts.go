@@ -144,6 +144,33 @@ func (s *Server) attach(ctx context.Context, h *clientlink.Hello, incarnation ui
 	})
 }
 
+// Reserve makes sure that no later mount gets the ID and the incarnation with which a client has reached a group.
+// The registry may have forgotten both in a forced recovery. Reserve then ends that mount, and releases its locks.
+// No client may be served meanwhile.
+func (s *Server) Reserve(ctx context.Context, id ids.NodeID, incarnation uint32) error {
+	if _, err := s.cfg.Registry.Refresh(ctx); err != nil {
+		return err
+	}
+	r := s.roll().records[id]
+	if r != nil && r.Incarnation >= incarnation || r == nil && id < s.LastID() {
+		return nil
+	}
+	if err := s.cfg.Backend.ReleaseLocks(ctx, id, incarnation); err != nil {
+		return err
+	}
+	if r == nil {
+		return s.ReserveIDs(ctx, id)
+	}
+	return s.update(ctx, id, func(r *record) error {
+		if r.Incarnation < incarnation {
+			r.Incarnation = incarnation
+			r.Kept = 0
+			r.enter(control.ClientUnmounted, 0, s.cfg.Clock())
+		}
+		return nil
+	})
+}
+
 // detach ends a mount at its own request.
 func (s *Server) detach(ctx context.Context, id ids.NodeID, incarnation uint32) error {
 	if err := s.charge(payer{client: id}, requestCost); err != nil {

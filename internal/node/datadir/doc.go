@@ -51,7 +51,8 @@
 //	ND3  Each start has a higher incarnation than all earlier ones, durable before the first
 //	     message. After the loss of the data directory, the clock stands in for the earlier ones. If the
 //	     group's log has operations of that incarnation or a later one, the replica starts again before
-//	     it submits any; see shards.IncarnationError.
+//	     it submits any; see shards.IncarnationError. The node's router uses the incarnation only once the root
+//	     group's log has it (RT18).
 //	ND20 A leftover never runs with its view state. It is deleted only when the node's replica has been
 //	     verified, or the node needs none.
 //	ND11 The node writes to a further disk only below a directory that dfs disk add has created there,

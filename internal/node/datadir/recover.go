@@ -28,6 +28,9 @@ type Recovered struct {
 	// Replicas are this node's replicas of the groups that have lost some. A node that was down does not
 	// know whether they are up to date.
 	Replicas []RecoveredReplica
+	// Unreadable are the groups whose replica on this node cannot be opened, for example for lack of its disk. They
+	// may continue from an older copy on another node.
+	Unreadable []ids.Group
 }
 
 // A RecoveredReplica may continue its group if no other current replica remains.
@@ -83,7 +86,8 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 	r = Recovered{Node: i.id.Node, Lost: lost}
 	r.Remaining = without(v.NodeIDs(), lost)
 	r.Quorum = len(r.Remaining) >= v.Quorum() && len(begun) == 0
-	if r.Replicas, err = i.affectedReplicas(r, layout, records); err != nil {
+	evidence, err := i.examineReplicas(&r, layout, records)
+	if err != nil {
 		return r, err
 	}
 	r.Stale, err = i.id.CheckData(v, lost, layout, records)
@@ -113,6 +117,7 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 	err = d.nodeFile().update(func(s *nodeState) {
 		s.Recovering = lost
 		s.Missed = missed
+		s.Evidence = &evidence
 	})
 	if err != nil {
 		return r, err
@@ -181,6 +186,24 @@ func (d *Dir) Recovered() (missed clock.Period, ok bool) {
 		return clock.Period{}, false
 	}
 	return *state.Missed, true
+}
+
+// Evidence returns what the node's replicas knew when Recover changed the view state by force. It returns nil if
+// there was no such recovery, and after ClearEvidence.
+func (d *Dir) Evidence() map[ids.Group]arbiter.Evidence {
+	state, _ := d.nodeFile().read() // cannot fail, because Open has left the state in memory
+	if state.Evidence == nil {
+		return nil
+	}
+	return *state.Evidence
+}
+
+// ClearEvidence durably makes Evidence return nil. It writes nothing if Evidence does so already.
+func (d *Dir) ClearEvidence() error {
+	if d.Evidence() == nil {
+		return nil
+	}
+	return d.nodeFile().update(func(s *nodeState) { s.Evidence = nil })
 }
 
 // SetRecovered durably sets the result of Recovered.
@@ -257,26 +280,38 @@ func (i *Inspection) checkLastReplicas(
 	return nil
 }
 
-// affectedReplicas returns the node's replicas of the groups that had one of the lost nodes.
-func (i *Inspection) affectedReplicas(
-	r Recovered, layout placement.Layout, records map[ids.Group]arbiter.Record,
-) (replicas []RecoveredReplica, err error) {
+// examineReplicas sets r.Replicas and r.Unreadable, and returns the evidence of all replicas that can be read.
+func (i *Inspection) examineReplicas(
+	r *Recovered, layout placement.Layout, records map[ids.Group]arbiter.Record,
+) (map[ids.Group]arbiter.Evidence, error) {
+	evidence := map[ids.Group]arbiter.Evidence{}
 	for _, g := range i.disks.groups() {
 		replica := &Inspection{id: i.id, dir: Dir{Path: i.disks.path(g), Group: g}}
+		if replica.openLog(false) != nil {
+			r.Unreadable = append(r.Unreadable, g)
+			continue
+		}
+		last, upto := replica.vlog.Last()
+		if err := replica.vlog.Close(); err != nil {
+			return nil, err
+		}
+		// A replica that has lost one of these files joins its group like a new one, so zero values describe it.
 		state, _, _ := replica.dir.loadView()
+		stored, _ := replica.dir.replicaFile().read()
+		if !replica.dir.HasLostLog() {
+			evidence[g] = arbiter.NewEvidence(stored.Epoch, &state.View, last)
+		}
+
 		configured := state.View.NodeIDs()
 		if slices.Contains(records[g].Former, i.id.Node) { // the takeover may have cleared its view state
 			configured = append(configured, records[g].Nodes...)
 		}
-		affected := slices.ContainsFunc(r.Lost, func(n ids.NodeID) bool { return slices.Contains(configured, n) })
-		if affected && replica.openLog(false) == nil {
-			_, upto := replica.vlog.Last()
+		if slices.ContainsFunc(r.Lost, func(n ids.NodeID) bool { return slices.Contains(configured, n) }) {
 			others := slices.DeleteFunc(records[g].Holders(), func(n ids.NodeID) bool {
 				return n == r.Node || !slices.Contains(r.Remaining, n)
 			})
-			replicas = append(replicas, RecoveredReplica{g, layout.OwnerOf(ids.Namespace) == g, upto, others})
-			err = errors.Join(err, replica.vlog.Close())
+			r.Replicas = append(r.Replicas, RecoveredReplica{g, layout.OwnerOf(ids.Namespace) == g, upto, others})
 		}
 	}
-	return replicas, err
+	return evidence, nil
 }

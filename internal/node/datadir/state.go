@@ -7,6 +7,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/clock"
+	"dfs/shards/arbiter"
 )
 
 // The names of the two kinds of stateFile.
@@ -48,6 +49,9 @@ type nodeState struct {
 	// Reassembly is set if the directory continues the disks of a former node, until the new registry
 	// describes the replicas on those disks.
 	Reassembly *Reassembly `cbor:"9,keyasint,omitempty"`
+
+	// Evidence is set together with Missed, and stays until all survivors have amended the registry. See Dir.Evidence.
+	Evidence *map[ids.Group]arbiter.Evidence `cbor:"10,keyasint,omitzero"`
 }
 
 // replicaState is what a replica remembers beside its log, its index and its view state.

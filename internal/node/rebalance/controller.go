@@ -16,6 +16,7 @@ import (
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/streams"
 	"dfs/shards"
+	"dfs/shards/arbiter"
 	"dfs/shards/group"
 	"dfs/shards/move"
 	"dfs/shards/placement"
@@ -43,7 +44,7 @@ type Local struct {
 // used returns the size of the log without the space that it has allocated ahead.
 func (l Local) used() int64 { return min(l.LogBytes, l.Logged) }
 
-// Config configures a Controller. All fields but the last four are required.
+// Config configures a Controller. The fields up to Logger are required.
 type Config struct {
 	Settings
 	Root      *shards.Node
@@ -60,6 +61,9 @@ type Config struct {
 
 	// Recovered says that the node starts after a forced recovery. The owner must then call Reconcile.
 	Recovered bool
+	// Evidence is what the node's replicas knew at that recovery. Unless it is nil, Run amends the records of the
+	// groups with it, and the owner must call AwaitRecords before it starts a replica. Report is then required.
+	Evidence map[ids.Group]arbiter.Evidence
 
 	// A simulator sets these.
 	Scheduler   *tasks.Scheduler
@@ -80,8 +84,9 @@ type Controller struct {
 	mover     mover
 	measuring sync.Map // has each *group.Replica that measureSoon is reading
 
+	amended    atomic.Bool   // see AwaitRecords
 	reconciled chan struct{} // closed once the node may act on the layout; see Reconcile
-	awaited    atomic.Uint32 // see AwaitedGroup
+	awaited    atomic.Uint32 // see RecoveryWait
 
 	routing sync.Mutex    // keeps older routes from replacing newer ones
 	routes  router.Routes // the last that the router got; guarded by routing
@@ -109,6 +114,7 @@ func New(cfg Config) *Controller {
 		cfg: cfg, viewed: make(chan struct{}, 1), replan: make(chan struct{}, 1),
 		state: State{Settings: cfg.Settings}, changed: make(chan struct{}), reconciled: make(chan struct{}),
 	}
+	c.amended.Store(cfg.Evidence == nil)
 	if !cfg.Recovered {
 		close(c.reconciled)
 	}
@@ -172,8 +178,10 @@ func (c *Controller) Run(ctx context.Context) {
 		})
 	})
 	loops.Go(func() { c.loop(ctx, nil, func(s *State) { c.mover.reconcile(ctx, s.Tasks()) }) })
+	c.amendRecords(ctx) // the node's record tells the others that this is done
 	var published time.Duration
 	c.loop(ctx, c.replan, func(s *State) {
+		c.warn(ctx, "restore the fences of a group", c.restoreFences(ctx, s))
 		if _, exists := s.Nodes[s.Self]; s.view.Configured(s.Self) && (!exists || s.Monotonic-published >= publishPeriod) {
 			published = s.Monotonic
 			c.warn(ctx, "publish the node's record", c.publish(ctx))

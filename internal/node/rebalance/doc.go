@@ -9,7 +9,14 @@
 //
 // A forced recovery (dfs node recover) may turn the registry back further than the other groups, because a node
 // can drop out of the root group and stay in those. The layout may then name an owner that has dropped a subgroup,
-// and the planner would delete the group with the last copy as empty. Controller.Reconcile prevents that.
+// and the planner would delete the group with the last copy as empty. The survivors therefore bring the registry
+// up to date from their replicas, in this order:
+//
+//  1. Each survivor amends the records of the groups with the views that its replicas know, and then publishes
+//     its NodeRecord. No replica starts until all have (Controller.AwaitRecords).
+//  2. The groups form views, and say which subgroups they have. Each subgroup goes to the group with its latest
+//     copy (Controller.Reconcile). The groups' fences go back into the registry.
+//  3. The node reserves the IDs and incarnations that the groups have seen, and only then serves clients.
 //
 // Invariants
 //

@@ -19,6 +19,8 @@ type inventory struct {
 	Shards []group.Holding `json:"shards"` // indexed by subgroup
 	// Rewinds says that the replica is out of date, and waits for its rewind. No router reaches such a replica.
 	Rewinds bool `json:"rewinds,omitempty"`
+
+	Senders group.Senders `json:"senders,omitempty"`
 }
 
 // A claim is the copy of a subgroup with which the cluster continues.

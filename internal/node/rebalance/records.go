@@ -9,6 +9,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/shards/arbiter"
+	"dfs/shards/group"
 	"dfs/shards/placement"
 	"dfs/shards/registry"
 )
@@ -58,17 +59,21 @@ type Records struct {
 	Nodes  map[ids.NodeID]NodeRecord
 	Groups map[ids.Group]arbiter.Record
 	Fenced uint32 // see router.Routes
+
+	Skipped uint32 // see group.SkipCounter
 }
 
 // Decode extracts the records from a snapshot, for the node self.
 func Decode(s registry.Snapshot, self ids.NodeID) Records {
 	fenced, _ := registry.Get[uint32](s, registry.FenceKey(self))
+	skipped, _ := registry.Get[uint32](s, registry.FenceKey(group.SkipCounter))
 	layout, _ := registry.Get[placement.Layout](s, placement.LayoutKey)
 	return Records{
-		Layout: layout,
-		Fenced: fenced,
-		Nodes:  decodeAll[ids.NodeID, NodeRecord](s, nodePrefix),
-		Groups: decodeAll[ids.Group, arbiter.Record](s, groupPrefix),
+		Layout:  layout,
+		Skipped: skipped,
+		Fenced:  fenced,
+		Nodes:   decodeAll[ids.NodeID, NodeRecord](s, nodePrefix),
+		Groups:  decodeAll[ids.Group, arbiter.Record](s, groupPrefix),
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/rpc"
+	"dfs/shards/arbiter"
 	"dfs/shards/group"
 	"dfs/shards/move"
 	"dfs/shards/placement"
@@ -36,45 +37,128 @@ type postedInventory struct {
 
 func inventoryKey(g ids.Group) string { return fmt.Sprint(inventoryPrefix, g) }
 
-// Reconcile brings the layout up to date with the groups after a forced recovery (RB5). Until it has succeeded,
-// the node neither plans, nor moves a shard, nor rewinds a replica. It returns at once unless Config.Recovered is
-// set, and must not be called concurrently.
-//
-// Reconcile waits for every group that has a replica in the cluster, because any of them may have the last copy
-// of a subgroup. It fails with ErrNamespaceLeft, or when ctx ends.
-func (c *Controller) Reconcile(ctx context.Context) error {
-	for !tasks.Closed(c.reconciled) {
-		err := c.tryReconcile(ctx)
-		if err == nil {
-			close(c.reconciled)
+// amendRecords enters Config.Evidence into the records of the groups. It returns when that is durable, or ctx ends.
+func (c *Controller) amendRecords(ctx context.Context) {
+	for _, g := range slices.Sorted(maps.Keys(c.cfg.Evidence)) {
+		amend := func(r *arbiter.Record) (*arbiter.Record, error) {
+			if r != nil { // or the group has been deleted
+				*r = r.Amend(c.cfg.Self, c.cfg.Evidence[g])
+			}
+			return r, nil
+		}
+		for {
+			err := registry.Update(ctx, c.cfg.Registry, arbiter.Key(g), amend)
+			c.warn(ctx, "amend the record of a group", err)
+			if err == nil || c.cfg.Scheduler.Sleep(ctx, retryDelay) != nil {
+				break
+			}
+		}
+	}
+}
+
+// AwaitRecords waits until every node of the cluster has amended the records of the groups (AR10). It returns at once
+// if Config.Evidence is nil, and fails only when ctx ends.
+func (c *Controller) AwaitRecords(ctx context.Context) error {
+	for !c.amended.Load() {
+		_, changed := c.cfg.Registry.Snapshot()
+		if s, ok := c.current(); ok && len(s.unheard()) == 0 {
+			c.amended.Store(true)
 			break
 		}
-		if errors.Is(err, ErrNamespaceLeft) {
-			return err
+		c.cfg.Scheduler.Select(ctx, retryDelay, changed, nil, nil)
+		if ctx.Err() != nil {
+			return tasks.Interrupted(ctx)
 		}
-		c.warn(ctx, "compare the layout with the groups", err)
-		if err := c.cfg.Scheduler.Sleep(ctx, retryDelay); err != nil {
+	}
+	return nil
+}
+
+// unheard returns the nodes that do not run, or have published no record since they started. The others have no
+// Config.Evidence, or have amended the records with it.
+func (s *State) unheard() []ids.NodeID {
+	heard, _ := s.currentReports(s.Nodes[s.Self].Report)
+	return slices.DeleteFunc(s.view.NodeIDs(), func(n ids.NodeID) bool { return slices.Contains(heard, n) })
+}
+
+// restoreFences copies the fences of the local replicas into the registry, if a forced recovery has left
+// the registry with a lower group.SkipCounter. Reconcile cannot do that, because its router would first learn the
+// higher count from one group, and could then open no session with the next.
+func (c *Controller) restoreFences(ctx context.Context, s *State) error {
+	for _, l := range c.cfg.Locals() {
+		if l.SkippedFences() <= s.Skipped || !l.Acquire() {
+			continue
+		}
+		fences := l.Fences()
+		l.Release()
+		if err := (registry.Fences{Client: c.cfg.Registry}).Raise(ctx, fences...); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// AwaitedGroup returns the group for whose answer Reconcile is waiting, if any. It does not block.
-func (c *Controller) AwaitedGroup() (g ids.Group, waits bool) {
-	g = ids.Group(c.awaited.Load())
-	return g, g != group.Root
+// Reconcile brings the layout up to date with the groups after a forced recovery (RB5). Until it has succeeded,
+// the node neither plans, nor moves a shard, nor rewinds a replica. It returns at once unless Config.Recovered is
+// set, and must not be called concurrently.
+//
+// Reconcile waits for every group that has a replica in the cluster, because any of them may have the last copy
+// of a subgroup. It fails with ErrNamespaceLeft, or when ctx ends.
+//
+// The result has the senders that any group knows. The registry may have forgotten some of their IDs and
+// incarnations, and the caller must keep it from giving those out again.
+func (c *Controller) Reconcile(ctx context.Context) (group.Senders, error) {
+	if tasks.Closed(c.reconciled) {
+		return nil, nil
+	}
+	if err := c.AwaitRecords(ctx); err != nil {
+		return nil, err
+	}
+	for {
+		found, err := c.takeInventories(ctx)
+		if err == nil {
+			err = c.reconcileWith(ctx, found)
+		}
+		if err == nil {
+			close(c.reconciled)
+			return allSenders(found), nil
+		}
+		if errors.Is(err, ErrNamespaceLeft) {
+			return nil, err
+		}
+		c.warn(ctx, "compare the layout with the groups", err)
+		if err := c.cfg.Scheduler.Sleep(ctx, retryDelay); err != nil {
+			return nil, err
+		}
+	}
 }
 
-// tryReconcile is one attempt of Reconcile.
+func allSenders(found map[ids.Group]inventory) group.Senders {
+	all := group.Senders{}
+	for _, inv := range found {
+		for id, incarnation := range inv.Senders {
+			all[id] = max(all[id], incarnation)
+		}
+	}
+	return all
+}
+
+// RecoveryWait says what AwaitRecords or Reconcile is waiting for, or returns "". It does not block.
+func (c *Controller) RecoveryWait() string {
+	if s, ok := c.current(); ok && !c.amended.Load() && len(s.unheard()) > 0 {
+		return fmt.Sprintf("the recovery waits for %s, which may have the latest copy of some files; start all "+
+			"survivors, and remove one that cannot start with dfs node remove", ids.Names(s.unheard()))
+	}
+	if g := ids.Group(c.awaited.Load()); g != group.Root {
+		return fmt.Sprintf("the recovery needs a replica of group %d, which may have the last copy of some files", g)
+	}
+	return ""
+}
+
+// reconcileWith is the part of Reconcile that follows the inventories.
 //
 // Another survivor may have finished already, and may be moving shards. The layout is therefore read after the
 // inventories, so that it allows every step of which they tell.
-func (c *Controller) tryReconcile(ctx context.Context) error {
-	found, err := c.takeInventories(ctx)
-	if err != nil {
-		return err
-	}
+func (c *Controller) reconcileWith(ctx context.Context, found map[ids.Group]inventory) error {
 	snapshot, err := c.cfg.Registry.Refresh(ctx)
 	if err != nil {
 		return err
@@ -164,28 +248,24 @@ func (c *Controller) askGroup(ctx context.Context, s *State, g ids.Group) (_ inv
 	return inv, err == nil && len(inv.Shards) == s.Shards+1
 }
 
-// serveInventory handles inventoryMethod. What it reports is current, and durable.
+// serveInventory handles inventoryMethod. What it reports is current, and durable. It also gives the registry the
+// fences that only the group remembers.
 func (c *Controller) serveInventory(ctx context.Context, r *group.Replica, _ rpc.None) (inv inventory, _ error) {
-	if err := c.sync(ctx, r); err != nil {
+	if err := r.Sync(ctx, c.cfg.Scheduler); err != nil {
 		return inv, err
 	}
 	for sub := range ids.Subgroup(c.cfg.Shards + 1) {
 		inv.Shards = append(inv.Shards, r.Holding(sub))
 	}
+	inv.Senders = group.SendersOf(r.Index)
+	fences := r.Fences()
 	if err := r.Index.Err(); err != nil {
 		return inv, err
 	}
-	return inv, c.sync(ctx, r)
-}
-
-// sync waits until a replica has applied all completed operations, and they are durable.
-func (c *Controller) sync(ctx context.Context, r *group.Replica) error {
-	synced, err := r.Engine.SyncAsync()
-	if err == nil {
-		c.cfg.Scheduler.Expect(ctx, synced.Ready)
-		_, err = synced.Wait(ctx)
+	if err := (registry.Fences{Client: c.cfg.Registry}).Raise(ctx, fences...); err != nil {
+		return inv, err
 	}
-	return err
+	return inv, r.Sync(ctx, c.cfg.Scheduler)
 }
 
 // AwaitLayout waits until a replica that was out of date may follow the layout with its rewind, which drops the

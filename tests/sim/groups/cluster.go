@@ -89,6 +89,8 @@ type cluster struct {
 	takeovers, truncations int
 	rewound                bool // a replica that was out of date has tried to take over
 	namespaceLost          bool // and was older than the arrival of the namespace
+	reports                bool // see process.reporter
+	skippedIncarnations    int  // starts that the root group has refused
 	rolledBack             bool // machines have been restored from snapshots
 }
 

@@ -1,6 +1,7 @@
 package groups
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -16,7 +17,6 @@ type disaster struct {
 	*scenario
 	keys        rotations
 	losesQuorum bool // the disaster takes a majority of the nodes; see recovery.go
-	afterMoves  bool // see strikeAfterMoves
 	pending     int  // steps of the disaster and of the operator that are still to come
 
 	deadDisks int
@@ -31,20 +31,12 @@ func newMissedMoveScenario(seed uint64) *scenario { return newDisaster(seed, tru
 
 func newDisaster(seed uint64, afterMoves bool) *scenario {
 	losesQuorum := seed%3 == 1 || afterMoves
-	s := newScenarioWith(seed, func(s *scenario, p *parameters, nodes *int) {
-		p.reportsDisks = true
-		p.replicas = 7 // no more than the nodes, so the planner does not wait for a view that lasts
-		p.rebuildAfter = time.Second
-		if !losesQuorum {
-			*nodes = 5
-		}
-	})
-	d := &disaster{scenario: s, losesQuorum: losesQuorum, afterMoves: afterMoves, keys: rotations{generation: 1}}
-	s.disaster = d
-	s.useDisks()
-	s.loses = true
-	s.loss.ruined = map[holding]bool{}
-	s.loss.happened = seed%3 > 0 || afterMoves // otherwise the side of a move may be lost as well
+	size := 5
+	if losesQuorum {
+		size = 0
+	}
+	d := newIdleDisaster(seed, losesQuorum, size)
+	d.loss.happened = seed%3 > 0 || afterMoves // otherwise the side of a move may be lost as well
 	if seed%2 == 0 || losesQuorum {
 		d.useKeys()
 	}
@@ -54,8 +46,24 @@ func newDisaster(seed uint64, afterMoves bool) *scenario {
 	} else if losesQuorum {
 		strike = d.strikeMajority
 	}
-	d.then(s.duration/4+s.delay(s.duration/4), func() { d.whenFormed(strike) })
-	return s
+	d.then(d.duration/4+d.delay(d.duration/4), func() { d.whenFormed(strike) })
+	return d.scenario
+}
+
+// newIdleDisaster returns a disaster that has no step yet. size is the number of nodes, or 0 for any.
+func newIdleDisaster(seed uint64, losesQuorum bool, size int) *disaster {
+	s := newScenarioWith(seed, func(s *scenario, p *parameters, nodes *int) {
+		p.reportsDisks = true
+		p.replicas = 7 // no more than the nodes, so the planner does not wait for a view that lasts
+		p.rebuildAfter = time.Second
+		*nodes = cmp.Or(size, *nodes)
+	})
+	d := &disaster{scenario: s, losesQuorum: losesQuorum, keys: rotations{generation: 1}}
+	s.disaster = d
+	s.useDisks()
+	s.loses = true
+	s.loss.ruined = map[holding]bool{}
+	return d
 }
 
 // then schedules a step. The faults and the workload go on until it has been taken.

@@ -132,6 +132,14 @@
 //
 //	go test ./tests/sim/groups -run TestDisasters -args -seeds=2000
 //
+// In TestMissedMoves the survivors first drop out of the root group alone, and stay in their other groups while shards
+// move. The tests in recovery_test.go play the worst such courses step by step.
+//
+// # Incarnations
+//
+// In TestIncarnations a node loses its replica of the root group just after it has started and written, and starts
+// again with the same incarnation or an earlier one (incarnations.go).
+//
 // # Rollbacks
 //
 // TestImages restores all nodes, or a majority, from images of running or of stopped machines (rollback.go). The
@@ -146,8 +154,8 @@
 //
 // The simulator has its own code for what package node does to start a node, for the data directory, and
 // for the handshakes and the links of clients. Only TestHistories runs the maintenance of a node. In the
-// other runs, only the namespace's group discards history. Of a forced recovery it runs the check and the
-// change of the view state, but does not record the gap in history. Clients have no keys. Only
+// other runs, only the namespace's group discards history. Of a forced recovery it runs the check, the change
+// of the view state and the repair of the registry, but neither records the gap in history nor reserves IDs. Clients have no keys. Only
 // TestStriping, TestMounts and TestHistories have full groups and optional operations. Their kernel caches
 // no page, and its programs use no locks, mappings or signals. The purges of TestMounts do not run the
 // purge.Service. Corruption, timeouts of calls, and races between goroutines are not covered. Neither are

@@ -50,12 +50,7 @@ func (s *scenario) fenceMount(p *process, victim *mount) {
 	}
 	p.spawn(func() {
 		ctx, skips := context.Background(), p.skips
-		err := registry.Update(ctx, p.registry, registry.FenceKey(id), func(old *uint32) (*uint32, error) {
-			if old != nil && *old > incarnation {
-				return old, nil
-			}
-			return &incarnation, nil
-		})
+		err := registry.Fences{Client: p.registry}.Raise(ctx, group.Fence{Origin: id, Mount: incarnation})
 		if err != nil || p.placement.RefreshRoutes(ctx) != nil || p.router.Fence(ctx, id, incarnation) != nil {
 			return
 		}

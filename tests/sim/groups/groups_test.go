@@ -27,45 +27,7 @@ func TestMain(m *testing.M) {
 }
 
 // report formats a failed run. tests/mutants parses its first two lines.
-func report(s *scenario, failed failure) string {
-	test := "TestSim"
-	if s.upgrades != nil {
-		test = "TestUpgrades"
-	} else if s.chronicle != nil {
-		test = "TestHistories"
-	} else if s.mounting != nil {
-		test = "TestMounts"
-	} else if s.striping != nil {
-		test = "TestStriping"
-	} else if s.world != nil {
-		test = "TestObjects"
-	} else if s.tenancy != nil && s.tenancy.scripts != nil {
-		test = "TestJobs"
-	} else if s.tenancy != nil && s.tenancy.writesBack {
-		test = "TestWriteBack"
-	} else if s.tenancy != nil && s.tenancy.sharing != nil {
-		test = "TestRights"
-	} else if s.tenancy != nil && s.tenancy.walking != nil {
-		test = "TestWalks"
-	} else if s.tenancy != nil && s.tenancy.confinement != nil {
-		test = "TestConfinement"
-	} else if s.tenancy != nil {
-		test = "TestLeases"
-	} else if s.disaster != nil && s.disaster.afterMoves {
-		test = "TestMissedMoves"
-	} else if s.disaster != nil {
-		test = "TestDisasters"
-	} else if s.reaping != nil {
-		test = "TestOrphans"
-	} else if s.formation != nil {
-		test = "TestFormation"
-	} else if s.spreadBytes > 0 {
-		test = "TestReadAhead"
-	} else if s.copies {
-		test = "TestCopies"
-	} else if s.severalDisks {
-		test = "TestDisks"
-	}
+func report(test string, s *scenario, failed failure) string {
 	return fmt.Sprintf("seed %d, after %v of virtual time, with %d nodes:\n%s\n\nthe last events:\n%s\n"+
 		"replay: DFS_SEED=%d go test ./tests/sim/groups -run %s -args -trace\n",
 		s.seed, s.now(), len(s.nodes), failed, s.trace.last(), s.seed, test)
@@ -85,7 +47,7 @@ type totals struct {
 	replaced, restored, relocated                              int
 	deadDisks, recoveries, turnedBack, rotations, handovers    int
 	downgrades, refusedStarts, refusedFinalizations, finalized int
-	missedMoves                                                int
+	missedMoves, wipes, skippedIncarnations                    int
 	deleted, kept, reopened, refusedOpens                      int
 	outlived, refusedScripts, cleanEnds                        int
 	queued, lostQueues                                         int
@@ -101,6 +63,8 @@ func (t *totals) add(s *scenario) {
 	t.moves, t.crashes, t.takeovers = t.moves+s.moves, t.crashes+len(s.crashes), t.takeovers+s.takeovers
 	t.defragmented, t.outrun = t.defragmented+s.defragmented, t.outrun+s.outrun
 	t.truncations, t.fencings = t.truncations+s.truncations, t.fencings+s.fencings
+	t.wipes += s.wipes
+	t.skippedIncarnations += s.skippedIncarnations
 	t.rewinds, t.loans = t.rewinds+count(s.rewound), t.loans+s.loans
 	t.reverts, t.losses = t.reverts+s.reverts, t.losses+count(s.loss.happened)
 	t.emptied, t.beyondRepair = t.emptied+count(s.loss.emptied[:]...), t.beyondRepair+count(s.beyondRepair())
@@ -366,7 +330,7 @@ func runSeeds(t *testing.T, newScenario func(seed uint64) *scenario) totals {
 				mu.Lock()
 				if total.add(s); failed != "" {
 					total.failed++
-					t.Error(report(s, failed))
+					t.Error(report(t.Name(), s, failed))
 				}
 			}
 		})
@@ -382,7 +346,7 @@ func TestSameSeedSameRun(t *testing.T) {
 		for i := range hashes {
 			s := []func(uint64) *scenario{newScenario, newObjectScenario, newLeaseScenario, newMountScenario}[seed%4](seed)
 			if failed := s.run(); failed != "" {
-				t.Fatal(report(s, failed))
+				t.Fatal(report(t.Name(), s, failed))
 			}
 			hashes[i] = s.trace.hash ^ s.net.Hash()
 		}

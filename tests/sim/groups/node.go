@@ -42,7 +42,8 @@ func (p *process) startNode() {
 			Self: p.id, Shards: c.engine.Shards, Replicas: c.replicas, RebuildAfter: c.rebuildAfter,
 		},
 		Root: p.root.Engine, Registry: p.registry, Router: r, Locals: p.locals, Disks: p.diskRecords, Logger: logger,
-		Clock: p.clock.Time, Monotonic: c.now, Scheduler: scheduler, Recovered: p.recovering,
+		Clock: p.clock.Time, Monotonic: c.now, Scheduler: scheduler,
+		Recovered: p.recovering, Evidence: p.evidence, Report: p.reporter(),
 		Planner: func(l placement.Layout, facts placement.Cluster) placement.Layout { return c.planner(l, facts) },
 	})
 	host := replicas.New(replicas.Config{
@@ -78,9 +79,14 @@ func (p *process) startNode() {
 	if c.finalizes {
 		p.startFinalizer()
 	}
+	p.spawn(func() { r.Claim(ctx, p.root.Replica) })
 	p.spawn(func() { p.registry.Run(ctx) })
 	p.spawn(func() { p.placement.Run(ctx) })
-	p.spawn(func() { host.Run(ctx) })
+	p.spawn(func() {
+		_ = p.placement.AwaitRecords(ctx) // cannot fail
+		p.evidence = nil
+		host.Run(ctx)
+	})
 	if p.recovering {
 		p.spawn(p.finishRecovery)
 	}

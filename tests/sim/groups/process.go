@@ -23,6 +23,7 @@ import (
 	"dfs/internal/node/upgrade"
 	"dfs/internal/streams/hub"
 	"dfs/shards"
+	"dfs/shards/arbiter"
 	"dfs/shards/group"
 	"dfs/shards/registry"
 	"dfs/shards/router"
@@ -49,6 +50,8 @@ type machine struct {
 
 	seen, stored *landmark.Set // of its routers and of its replicas; nil before the first start
 	recovering   bool          // see finishRecovery
+
+	evidence map[ids.Group]arbiter.Evidence // see datadir.Dir.Evidence
 
 	costs
 	cpu, disk resource
@@ -120,7 +123,7 @@ func (m *machine) start() {
 	m.process = p
 	p.startClock()
 	p.router = router.New(router.Config{
-		Self: m.id, Incarnation: m.incarnation, Shards: c.engine.Shards, Send: p.send, Dial: p.dial,
+		Self: m.id, Incarnation: m.incarnation, MustClaim: !m.id.IsClient(), Shards: c.engine.Shards, Send: p.send, Dial: p.dial,
 		OnFenced: func(err error) { p.fenced = err; p.wake() }, Query: fsstore.Query, Fences: fenceRegistry{p},
 		Logger: p.logger(), SpreadBytes: c.spreadBytes,
 		Seen: m.seen, GivenUp: func() hlc.Timestamp { return p.registry.GivenUp() },

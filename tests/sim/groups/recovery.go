@@ -12,6 +12,7 @@ import (
 	"dfs/shards/group"
 	"dfs/shards/placement"
 	"dfs/shards/registry"
+	"dfs/versionlog"
 )
 
 // recovery is the outcome of dfs node recover.
@@ -154,6 +155,7 @@ func (d *disaster) recover(registries map[ids.NodeID]registry.Snapshot) {
 		root.state = datadir.RecoveredView(root.state, d.loss.gone, last)
 		d.node(id).seen = nil
 		d.node(id).recovering = true
+		d.node(id).evidence = d.node(id).examineReplicas()
 	}
 	for _, m := range d.machines { // Recover forgets the landmarks, and registry.GivenUp excuses those of clients
 		m.seen = nil
@@ -165,11 +167,38 @@ func (d *disaster) recover(registries map[ids.NodeID]registry.Snapshot) {
 	}
 	d.note(0, "the survivors %v are recovered (the registry is turned back: %v)", d.nodes, d.turnedBack)
 	d.recovered = true
+	d.reports = true
 	d.rewound = d.rewound || d.turnedBack
 	if d.turnedBack {
 		d.registry = &snapshot{entries: registry.Snapshot{}, records: map[ids.Group]arbiter.Record{}}
 	}
 	d.then(d.delay(500*time.Millisecond), func() {}) // the faults and the workload go on for a while
+}
+
+// examineReplicas returns the evidence of a stopped node's replicas. The operator waits for a disk that only hangs.
+func (m *machine) examineReplicas() map[ids.Group]arbiter.Evidence {
+	evidence := map[ids.Group]arbiter.Evidence{}
+	for g, s := range m.stores {
+		if g == group.Root || m.drives[m.located[g]].dead {
+			continue
+		}
+		log, err := versionlog.Open(m.logConfig(g))
+		if err != nil {
+			fail("GS20: %s cannot open its log of group %d: %v", name(m.id), g, err)
+		}
+		last, _ := log.Last()
+		_ = log.Close() // nothing was written
+		evidence[g] = arbiter.NewEvidence(s.epoch, &s.state.View, last)
+	}
+	return evidence
+}
+
+// reporter returns rebalance.Config.Report. Only a forced recovery needs reports, which cost many operations.
+func (p *process) reporter() func() rebalance.Report {
+	if !p.c.reports {
+		return nil
+	}
+	return func() rebalance.Report { return rebalance.Report{Incarnation: p.incarnation} }
 }
 
 // checkNoCopy checks that the survivors give a subgroup up only if no running replica serves it (GS21).
@@ -186,7 +215,7 @@ func (c *cluster) checkNoCopy(sub ids.Subgroup) {
 
 // finishRecovery is the part of a node's first start after a recovery that its clients wait for.
 func (p *process) finishRecovery() {
-	if err := p.placement.Reconcile(context.Background()); err != nil {
+	if _, err := p.placement.Reconcile(context.Background()); err != nil {
 		p.c.note(p.id, "cannot start: %v", err)
 		p.c.namespaceLost = true
 		p.c.checkNoCopy(ids.Namespace)

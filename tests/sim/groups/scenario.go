@@ -65,6 +65,8 @@ type scenario struct {
 	formation    *formation // nil unless the nodes join one by one
 	disaster     *disaster  // nil unless nodes and disks are lost together
 
+	wipes int // see wipe
+
 	copies bool // half of the operations on files copy from another shard
 	loans  int  // rows that moves have tried to borrow
 }

@@ -11,6 +11,7 @@ import (
 	"dfs/nvm/nvmtest"
 	"dfs/shards"
 	"dfs/shards/arbiter"
+	"dfs/shards/group"
 	"dfs/shards/transfer/transfertest"
 	"dfs/versionlog"
 	"dfs/views"
@@ -123,7 +124,12 @@ func (d *dir) TruncateLog(cut *shards.TruncateError) error {
 }
 
 func (d *dir) SkipIncarnations(last uint32) error {
-	d.p.engines = max(d.p.engines, last)
+	if d.g == group.Root {
+		d.p.incarnation = max(d.p.incarnation, last)
+		d.p.c.skippedIncarnations++
+	} else {
+		d.p.engines = max(d.p.engines, last)
+	}
 	return nil
 }
 
