@@ -32,6 +32,8 @@ type Backup struct {
 	Changes int // of the case "changes"; between 1 and Files
 	Uploads int // uploads after the first in the case "lookup"
 
+	DatabaseUploads int // the same in the case "database"
+
 	// The other cases back up a copy of the directory Tree, and DataMiB of data of which half compresses.
 	Tree    string
 	DataMiB int
@@ -44,7 +46,7 @@ type Backup struct {
 }
 
 // BackupCases lists the values for Backup.Only.
-var BackupCases = []string{"changes", "full", "small", "stream", "memory", "versions", "lookup"}
+var BackupCases = []string{"changes", "full", "small", "stream", "memory", "versions", "lookup", "throttled", "database"}
 
 // The units of a BackupResult.
 const (
@@ -117,7 +119,14 @@ func (b Backup) Run(ctx context.Context) ([]BackupResult, error) {
 			continue
 		}
 		sites := max(b.Rounds, 1)
-		if name == "changes" || name == "memory" || name == "lookup" { // their files take long to write
+		behindProxy := name == "throttled" || name == "database"
+		if b.Directory && behindProxy {
+			if len(b.Only) > 0 {
+				return nil, fmt.Errorf("the case %q needs the server as its target", name)
+			}
+			continue
+		}
+		if name == "changes" || name == "memory" || name == "lookup" || behindProxy { // their files take long to write
 			sites = 1
 		}
 		for round := range sites {
@@ -133,6 +142,13 @@ func (b Backup) Run(ctx context.Context) ([]BackupResult, error) {
 					return s.withRival(ctx, func(rival *backupSite) error { return s.versions(ctx, round, rival) })
 				case "lookup":
 					return s.withRival(ctx, func(rival *backupSite) error { return s.lookup(ctx, rival) })
+				case "throttled":
+					return s.throttled(ctx)
+				case "database":
+					if b.Against == "" {
+						return s.database(ctx, s)
+					}
+					return s.withRival(ctx, func(rival *backupSite) error { return s.database(ctx, rival) })
 				case "small":
 					return s.writers(ctx, round, smallWriter(b.Interval))
 				}

@@ -132,18 +132,29 @@ func (s *backupSite) memory(ctx context.Context) error {
 	}, "mount", s.target, mounted)
 }
 
-// measureReader runs a subcommand of dfs backup, and adds its peak resident size to the results. For a mount, use is
-// called once that is ready, and the command is stopped afterwards.
+// measureReader is runReader, and adds the peak resident size of the command to the results.
 func (s *backupSite) measureReader(ctx context.Context, use func() error, args ...string) error {
 	s.Progress("dfs backup " + args[0])
+	state, err := s.runReader(ctx, use, args...)
+	if err != nil {
+		return err
+	}
+	peak := float64(state.SysUsage().(*syscall.Rusage).Maxrss) / 1024
+	s.addResident(fmt.Sprintf("%s of %d files", args[0], s.Files), []float64{peak}, "target", []float64{readerMiB})
+	return nil
+}
+
+// runReader runs a subcommand of dfs backup. For a mount, use is called once that is ready, and the command is stopped
+// afterwards.
+func (s *backupSite) runReader(ctx context.Context, use func() error, args ...string) (*os.ProcessState, error) {
 	cmd := exec.CommandContext(ctx, s.Binary, append([]string{"backup", "--identity=" + s.identity}, args...)...)
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	stderr, err := cmd.StderrPipe()
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if err := cmd.Start(); err != nil {
-		return err
+		return nil, err
 	}
 	var said []string
 	for lines := bufio.NewScanner(stderr); lines.Scan(); {
@@ -153,9 +164,7 @@ func (s *backupSite) measureReader(ctx context.Context, use func() error, args .
 		}
 	}
 	if err := errors.Join(err, cmd.Wait()); err != nil {
-		return fmt.Errorf("dfs backup %s: %w: %q", args[0], err, said)
+		return nil, fmt.Errorf("dfs backup %s: %w: %q", args[0], err, said)
 	}
-	peak := float64(cmd.ProcessState.SysUsage().(*syscall.Rusage).Maxrss) / 1024
-	s.addResident(fmt.Sprintf("%s of %d files", args[0], s.Files), []float64{peak}, "target", []float64{readerMiB})
-	return nil
+	return cmd.ProcessState, nil
 }

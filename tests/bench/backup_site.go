@@ -113,8 +113,9 @@ func (s *backupSite) control(ctx context.Context, c *devcluster.Cluster, args ..
 	return t.elapsed, err
 }
 
-func (s *backupSite) get(ctx context.Context, name, dir string) (timing, error) {
-	return s.run(ctx, s.Binary, "backup", "get", s.target, name, "--identity", s.identity, "--to", dir)
+func (s *backupSite) get(ctx context.Context, name, dir string, flags ...string) (timing, error) {
+	args := []string{s.Binary, "backup", "get", s.target, name, "--identity", s.identity, "--to", dir}
+	return s.run(ctx, append(args, flags...)...)
 }
 
 // startBackup returns when the first full backup is complete.

@@ -27,6 +27,11 @@ machine, and so does restic, which reads a snapshot. Both programs must be on PA
   versions the first backup, restore and get of the case full, against the binary of --against
   lookup   dfs backup get of one of --files, after --uploads of which nine tenths find no change,
            against the binary of --against
+  throttled the get and the restore of the case full while a proxy refuses 5% of the requests, against
+           the same proxy without faults
+  database cp of a file of 48 MiB out of dfs backup mount, after --database-uploads that each have 30
+           changed pages, with 20 ms for each request: its bytes against dfs backup get, and its time
+           against the binary of --against, if there is one
 
 For times, RATIO is how many times as fast dfs is. For memory it is the difference of the peaks, on the
 node and in the round where that is largest. The default sizes need about 30 GiB in --dir.`
@@ -80,9 +85,10 @@ func newBackup(e *env) *cobra.Command {
 	f := cmd.Flags()
 	f.StringVar(&c.Dir, "dir", os.TempDir(), "directory for the temporary data")
 	f.StringSliceVar(&c.Only, "only", nil, "run only these cases: "+strings.Join(bench.BackupCases, ", "))
-	f.StringVar(&c.Against, "against", "", "another dfs `binary`, for the cases versions and lookup")
+	f.StringVar(&c.Against, "against", "", "another dfs `binary`, for the cases versions, lookup and database")
 	f.BoolVar(&c.Directory, "directory", false, "let dfs back up to a directory, and not to MinIO")
 	f.IntVar(&c.Uploads, "uploads", 10_000, "number of uploads in the case lookup")
+	f.IntVar(&c.DatabaseUploads, "database-uploads", 1500, "number of uploads in the case database")
 	f.IntVar(&c.Rounds, "rounds", 3, "number of rounds; medians are reported")
 	f.IntVar(&c.Files, "files", 100_000, "number of files in the cases changes, memory and lookup")
 	f.IntVar(&c.Changes, "changes", 100, "how many of those change in a round")
