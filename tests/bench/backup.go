@@ -32,7 +32,7 @@ type Backup struct {
 	Changes int // of the case "changes"; between 1 and Files
 	Uploads int // uploads after the first in the case "lookup"
 
-	DatabaseUploads int // the same in the case "database"
+	DatabaseUploads int // the same in the cases "chain" and "database"
 
 	// The other cases back up a copy of the directory Tree, and DataMiB of data of which half compresses.
 	Tree    string
@@ -46,7 +46,9 @@ type Backup struct {
 }
 
 // BackupCases lists the values for Backup.Only.
-var BackupCases = []string{"changes", "full", "small", "stream", "memory", "versions", "lookup", "throttled", "database"}
+var BackupCases = []string{
+	"changes", "full", "small", "stream", "memory", "versions", "lookup", "throttled", "chain", "database",
+}
 
 // The units of a BackupResult.
 const (
@@ -119,7 +121,7 @@ func (b Backup) Run(ctx context.Context) ([]BackupResult, error) {
 			continue
 		}
 		sites := max(b.Rounds, 1)
-		behindProxy := name == "throttled" || name == "database"
+		behindProxy := name == "throttled" || name == "chain" || name == "database"
 		if b.Directory && behindProxy {
 			if len(b.Only) > 0 {
 				return nil, fmt.Errorf("the case %q needs the server as its target", name)
@@ -144,6 +146,8 @@ func (b Backup) Run(ctx context.Context) ([]BackupResult, error) {
 					return s.withRival(ctx, func(rival *backupSite) error { return s.lookup(ctx, rival) })
 				case "throttled":
 					return s.throttled(ctx)
+				case "chain":
+					return s.throttledChain(ctx)
 				case "database":
 					if b.Against == "" {
 						return s.database(ctx, s)
@@ -270,17 +274,17 @@ func (s *backupSite) full(ctx context.Context, round int) error {
 }
 
 // restoreAll returns a contender that runs dfs backup restore.
-func (s *backupSite) restoreAll(ctx context.Context) contender {
+func (s *backupSite) restoreAll(ctx context.Context, flags ...string) contender {
 	return s.intoCluster(ctx, func(c *devcluster.Cluster) error {
-		_, err := s.control(ctx, c, "restore", s.target, "--identity", s.identity)
+		_, err := s.control(ctx, c, append([]string{"restore", s.target, "--identity", s.identity}, flags...)...)
 		return err
 	})
 }
 
 // getAll returns a contender that runs dfs backup get.
-func (s *backupSite) getAll(ctx context.Context) contender {
+func (s *backupSite) getAll(ctx context.Context, flags ...string) contender {
 	return s.intoDirectory(ctx, func(dir string) error {
-		_, err := s.get(ctx, "/tree", dir)
+		_, err := s.get(ctx, "/tree", dir, flags...)
 		return err
 	})
 }

@@ -9,12 +9,11 @@ import (
 	"path/filepath"
 	"time"
 
-	"dfs/internal/cli/devcluster"
 	"dfs/tests/s3proxy"
 )
 
 const (
-	// throttledShare is the share of the requests that the case "throttled" refuses.
+	// throttledShare is the share of the requests that a throttling proxy refuses.
 	throttledShare = 0.05
 	// The case "database" changes so many pages of a file of so many pages before each upload.
 	changedPages, databasePages = 30, 48 * mib / page
@@ -22,7 +21,7 @@ const (
 	databaseDelay = 20 * time.Millisecond
 )
 
-// throttled compares get and restore behind a proxy that throttles with the same behind a proxy that does not.
+// throttled measures get and restore of a full backup, which has few and large objects.
 func (s *backupSite) throttled(ctx context.Context) error {
 	if err := s.fill(ctx); err != nil {
 		return err
@@ -33,22 +32,26 @@ func (s *backupSite) throttled(ctx context.Context) error {
 	if _, err := s.control(ctx, s.cluster, "stop"); err != nil {
 		return err
 	}
+	return s.raceThrottled(ctx, "a full backup")
+}
+
+// throttledChain is throttled for the backup of the case "database", which has many small objects.
+func (s *backupSite) throttledChain(ctx context.Context) error {
+	if err := s.ageDatabase(ctx); err != nil {
+		return err
+	}
+	return s.raceThrottled(ctx, fmt.Sprint(s.DatabaseUploads, " uploads"))
+}
+
+// raceThrottled compares get and restore behind a proxy that throttles with the same behind a proxy that does not.
+func (s *backupSite) raceThrottled(ctx context.Context, what string) error {
 	proxy := s3proxy.Start(s.server.Endpoint, 1)
 	defer proxy.Close()
 	endpoint := "--endpoint=" + proxy.Endpoint
 	jobs := []struct {
 		name string
 		run  contender
-	}{
-		{"get", s.intoDirectory(ctx, func(dir string) error {
-			_, err := s.get(ctx, "/tree", dir, endpoint)
-			return err
-		})},
-		{"restore", s.intoCluster(ctx, func(c *devcluster.Cluster) error {
-			_, err := s.control(ctx, c, "restore", s.target, "--identity", s.identity, endpoint)
-			return err
-		})},
-	}
+	}{{"get", s.getAll(ctx, endpoint)}, {"restore", s.restoreAll(ctx, endpoint)}}
 	for round := range max(s.Rounds, 1) {
 		for _, job := range jobs {
 			var counts [2]s3proxy.Counts
@@ -59,7 +62,7 @@ func (s *backupSite) throttled(ctx context.Context) error {
 					return job.run()
 				}
 			}
-			name := fmt.Sprintf("%s, %g%% throttled", job.name, 100*throttledShare)
+			name := fmt.Sprintf("%s %s, %g%% throttled", job.name, what, 100*throttledShare)
 			if err := s.race(round, name, "not throttled", with(throttledShare, &counts[0]), with(0, &counts[1])); err != nil {
 				return err
 			}
@@ -72,7 +75,6 @@ func (s *backupSite) throttled(ctx context.Context) error {
 // database measures the copy of a database out of a mounted backup. It compares the bytes with those of get, and the time
 // with that of another binary, unless rival is s. Both binaries read the backup that the rival has written.
 func (s *backupSite) database(ctx context.Context, rival *backupSite) error {
-	s.Progress(fmt.Sprintf("changing a database, and backing it up %d times", s.DatabaseUploads))
 	if err := rival.ageDatabase(ctx); err != nil {
 		return err
 	}
@@ -83,7 +85,7 @@ func (s *backupSite) database(ctx context.Context, rival *backupSite) error {
 	reader := *s
 	reader.target = rival.target
 	got := filepath.Join(s.dir, "got")
-	if _, err := reader.get(ctx, "/db", got, endpoint); err != nil {
+	if _, err := reader.get(ctx, "/tree/db", got, endpoint); err != nil {
 		return err
 	}
 	least := proxy.TakeCounts()
@@ -100,7 +102,7 @@ func (s *backupSite) database(ctx context.Context, rival *backupSite) error {
 			copied := filepath.Join(s.dir, "copied")
 			began := time.Now()
 			_, err := site.runReader(ctx, func() (err error) {
-				t, err = s.run(ctx, "cp", filepath.Join(mounted, "db"), copied)
+				t, err = s.run(ctx, "cp", filepath.Join(mounted, "tree", "db"), copied)
 				withMount[site] = time.Since(began)
 				return err
 			}, "mount", site.target, mounted, endpoint)
@@ -114,7 +116,7 @@ func (s *backupSite) database(ctx context.Context, rival *backupSite) error {
 					Baseline: "get", BaseValue: float64(least.Downloaded) / mib,
 				})
 			}
-			_, err = s.run(ctx, "cmp", inMount(rival.cluster, "db"), copied)
+			_, err = s.run(ctx, "cmp", inMount(rival.cluster, "tree", "db"), copied)
 			return t.elapsed, errors.Join(err, os.Remove(copied))
 		}
 	}
@@ -135,9 +137,13 @@ func (s *backupSite) database(ctx context.Context, rival *backupSite) error {
 	return nil
 }
 
-// ageDatabase writes the file "db", and changes random pages of it before each of Backup.DatabaseUploads.
+// ageDatabase writes the file tree/db, and changes random pages of it before each of Backup.DatabaseUploads.
 func (s *backupSite) ageDatabase(ctx context.Context) (err error) {
-	name := inMount(s.cluster, "db")
+	s.Progress(fmt.Sprintf("changing a database, and backing it up %d times", s.DatabaseUploads))
+	name := inMount(s.cluster, "tree", "db")
+	if err := os.Mkdir(filepath.Dir(name), 0o755); err != nil {
+		return err
+	}
 	if err := writeFile(name, randomBytes(databasePages*page)); err != nil {
 		return err
 	}

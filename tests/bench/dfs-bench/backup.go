@@ -29,6 +29,7 @@ machine, and so does restic, which reads a snapshot. Both programs must be on PA
            against the binary of --against
   throttled the get and the restore of the case full while a proxy refuses 5% of the requests, against
            the same proxy without faults
+  chain    the same for the backup of the case database, which has many small objects
   database cp of a file of 48 MiB out of dfs backup mount, after --database-uploads that each have 30
            changed pages, with 20 ms for each request: its bytes against dfs backup get, and its time
            against the binary of --against, if there is one
@@ -88,7 +89,7 @@ func newBackup(e *env) *cobra.Command {
 	f.StringVar(&c.Against, "against", "", "another dfs `binary`, for the cases versions, lookup and database")
 	f.BoolVar(&c.Directory, "directory", false, "let dfs back up to a directory, and not to MinIO")
 	f.IntVar(&c.Uploads, "uploads", 10_000, "number of uploads in the case lookup")
-	f.IntVar(&c.DatabaseUploads, "database-uploads", 1500, "number of uploads in the case database")
+	f.IntVar(&c.DatabaseUploads, "database-uploads", 1500, "number of uploads in the cases chain and database")
 	f.IntVar(&c.Rounds, "rounds", 3, "number of rounds; medians are reported")
 	f.IntVar(&c.Files, "files", 100_000, "number of files in the cases changes, memory and lookup")
 	f.IntVar(&c.Changes, "changes", 100, "how many of those change in a round")
