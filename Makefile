@@ -291,6 +291,7 @@ soak-s3: prepare
 	$(gotest) ./internal/backup/store -run '^TestS3Server$$' -args -pages -server=minio
 	$(gotest) ./internal/backup/store -run '^TestS3Server$$' -args -pages -server=weed
 	$(gotest) -timeout 0 ./tests/faults -run '^TestBackupOnBadDay$$' -args -bad-days=50
+	$(gotest) -timeout 0 ./tests/faults -run '^TestBackupOnBadDay$$' -args -bad-days=10 -s3-server=weed
 
 soak-dist: dist
 	scripts/reproduce bin/dist

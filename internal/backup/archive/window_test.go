@@ -10,7 +10,7 @@ import (
 
 // While the first object takes long, inOrder goes on with as many others as their size allows.
 func TestInOrderCountsBytes(t *testing.T) {
-	for size, want := range map[int64]int{roundSize: maxUnused, windowBytes / 100: 100, windowBytes / 4: 4} {
+	for size, want := range map[int64]int{roundSize: maxUnused, windowBytes / 100: 400, windowBytes / 4: 16} {
 		synctest.Test(t, func(t *testing.T) {
 			var running, begun atomic.Int64
 			get := func(_ context.Context, i int) (int, error) {

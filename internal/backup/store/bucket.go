@@ -438,9 +438,14 @@ func (b *bucket) Delete(ctx context.Context, name string) error {
 			return err
 		}
 		if len(versions) == 0 { // the listing may be stale
-			_, err := s.StatObject(ctx, b.name, b.prefix+name, minio.StatObjectOptions{})
-			if status := responseOf(err).StatusCode; status == http.StatusNotFound || status == http.StatusForbidden {
-				return nil // see Find
+			info, err := s.StatObject(ctx, b.name, b.prefix+name, minio.StatObjectOptions{})
+			// Find explains the denial, and findings/seaweedfs-prefix-is-object.sh the empty object.
+			status := responseOf(err).StatusCode
+			if status == http.StatusNotFound || status == http.StatusForbidden || err == nil && info.Size == 0 {
+				return nil
+			}
+			if err != nil {
+				return err
 			}
 			return b.deleteUnlisted(ctx, s, name)
 		}
