@@ -249,25 +249,38 @@ func (y *striping) finish() {
 	}
 }
 
+// maxCheckedStates bounds the states of one shard that checkRemoteExtents examines. Each costs a scan of all
+// versions, so the rare run with thousands of states would take longer than a hundred others.
+const maxCheckedStates = 200
+
 // checkRemoteExtents checks that the chunks have the bytes of each retained state of each shard, from the first
 // moment of that state to the last (SP1).
 func (y *striping) checkRemoteExtents(all shardIndexes) {
 	for sub := ids.Subgroup(1); sub <= dataShards; sub++ {
 		until := hlc.Latest
-		for e := y.head(all[sub].At(sub, until), sub); e.at > y.thinned || until == hlc.Latest; e = e.prev {
-			contents.Extents(all[sub].At(sub, e.at), 0, math.MaxUint64, func(x contents.Extent, current bool) bool {
-				if current && x.IsRemote() {
-					checkStored(all, x, e.at)
-					checkStored(all, x, until)
-				}
-				return true
-			})
+		head := y.head(all[sub].At(sub, until), sub)
+		stride := 1 + head.depth/maxCheckedStates
+		for e := head; e.at > y.thinned || until == hlc.Latest; e = e.prev {
+			if (head.depth-e.depth)%stride == 0 {
+				checkState(all, sub, e.at, until)
+			}
 			if e.prev == nil {
 				break
 			}
 			until = e.at - 1
 		}
 	}
+}
+
+// checkState checks the remote extents of the state that a shard has had from one time until another.
+func checkState(all shardIndexes, sub ids.Subgroup, from, until hlc.Timestamp) {
+	contents.Extents(all[sub].At(sub, from), 0, math.MaxUint64, func(x contents.Extent, current bool) bool {
+		if current && x.IsRemote() {
+			checkStored(all, x, from)
+			checkStored(all, x, until)
+		}
+		return true
+	})
 }
 
 func checkStored(all shardIndexes, x contents.Extent, at hlc.Timestamp) {
