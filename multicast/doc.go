@@ -163,5 +163,5 @@
 //	M16  Any member that delivers a trim delivers every message that any member had delivered before
 //	     the wedge, even if it has not contributed to the trim.
 //	M17  A sender holds its messages back rather than make the PendingSlots of any member exceed
-//	     MaxPendingRanges. So those are exact, which M16 needs.
+//	     MaxPendingRanges. So those are exact, which M16 needs. A sender of a release before 0.3.0 does not.
 package multicast

@@ -91,6 +91,8 @@ type Config struct {
 	OnAhead func(hlc.Timestamp)
 	// Join means that the group exists already, so that this node must not form a first view.
 	Join bool
+	// Recovered means that ViewState was changed by force; see views.Config.Recovered.
+	Recovered bool
 
 	Physical  func() hlc.Timestamp // the wall clock
 	Monotonic func() time.Duration // the monotonic clock; default the Go runtime's

@@ -96,7 +96,7 @@ func New(cfg Config) (*Node, error) {
 	n.missing.backfilled = cfg.ViewState.View.ID > 0 && !n.missing.wanted.nonEmpty
 	n.core = views.New(views.Config{
 		Self: cfg.Self, Nodes: cfg.Nodes, State: cfg.ViewState, Grace: n.cfg.Grace,
-		Join: cfg.Join, LogStatus: n.logStatus,
+		Join: cfg.Join, Recovered: cfg.Recovered, LogStatus: n.logStatus,
 	})
 	n.loop.Connected = n.core.Connected
 	n.timers.lastTick = n.cfg.Monotonic()

@@ -16,6 +16,8 @@ type Config struct {
 	State PersistentState // as last persisted; zero for a new node
 	// Join means that views exist already, so this node must not lead a ballot for the first one.
 	Join bool
+	// Recovered means that State comes from PersistentState.Without. The next view then needs all nodes (V10).
+	Recovered bool
 	// LogStatus returns the current state of the local log and clock, for reports to the leader.
 	LogStatus func() LogStatus
 	// Grace is how long a leader that has a quorum still waits for absent nodes: for any configured

@@ -75,4 +75,6 @@
 //	    can supply that data.
 //	V9  The first view requires all configured nodes, because a quorum of nodes with empty disks may
 //	    have lost their state rather than be new.
+//	V10 So does the first view after a forced recovery. The remaining nodes were no quorum before, so a
+//	    quorum of them need not include the one with the latest log.
 package views

@@ -92,7 +92,8 @@ func (c *Core) tooFewToLead(clique []ids.NodeID) bool {
 	if first && c.cfg.Join {
 		return true
 	}
-	return missing && (first || !survivors && c.now-c.startedAt < c.cfg.Grace) // V9
+	recovered := c.cfg.Recovered && c.durable.View.ID == c.cfg.State.View.ID                // V10
+	return missing && (first || recovered || !survivors && c.now-c.startedAt < c.cfg.Grace) // V9
 }
 
 // onReply handles a participant's reply to this leader's ballot.

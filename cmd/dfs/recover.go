@@ -242,7 +242,11 @@ func recoveredGroups(r datadir.Recovered) (lines []string) {
 	}
 	for _, g := range r.Unreadable {
 		lines = append(lines, fmt.Sprintf("group %d: the replica on node %d cannot be read; if its disk can come back, "+
-			"repeat this command with that disk, or the group may continue from an older copy", g, r.Node))
+			"mount it before you start the node, or the group may continue from an older copy", g, r.Node))
+	}
+	if len(r.Strangers) > 0 {
+		lines = append(lines, fmt.Sprintf("node %d has missed the admission of %s, which it takes for lost; if such a node "+
+			"has survived, keep its disks: they may have the last copy of some files", r.Node, ids.Names(r.Strangers)))
 	}
 	for _, g := range r.Replicas {
 		text := fmt.Sprintf("group %d: node %d has the changes up to %v", g.Group, r.Node, g.Upto)
@@ -274,6 +278,9 @@ func (e *env) reportRecovery(r datadir.Recovered, data string) {
 	e.say("start it with: %s", systemd.Local.Start(data))
 	if r.Quorum {
 		e.say("it then removes %s from the cluster", ids.Names(r.Lost))
+	}
+	if !r.Quorum {
+		e.say("then repeat any recent dfs client revoke and dfs keys rotate, which the survivors may have missed")
 	}
 	if len(r.Stale)+len(r.Replicas) > 0 {
 		e.say("then list the files whose contents are gone: dfs lost MOUNT, or MOUNT/@snapshots/NAME")

@@ -86,6 +86,23 @@ func (r *Ring) Generation() int {
 	return 1
 }
 
+// Reachable returns the ring with which a node continues after a forced recovery. generation is that of the authority
+// which the node has installed.
+//
+// A node that has missed a rotation first learns the new charter, and then asks a peer for the key. All nodes with
+// that key may be lost in between. The node would then refuse every link for ever, so it forgets the charters whose
+// keys it cannot get by itself. If another survivor has those keys, the node learns of them again.
+func (r *Ring) Reachable(node ids.NodeID, generation int) *Ring {
+	if r.Generation() <= generation || r.Nodes[node].Sealed != nil {
+		return r
+	}
+	charters := slices.DeleteFunc(slices.Clone(r.Charters), func(c Charter) bool { return c.Generation > generation })
+	if len(charters) == 0 {
+		return new(Ring)
+	}
+	return RingOf(charters)
+}
+
 // Witnesses returns the nodes that have started, with their keys.
 func (r *Ring) Witnesses() (all []Witness) {
 	for _, node := range slices.Sorted(maps.Keys(r.Nodes)) {

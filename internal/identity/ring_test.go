@@ -326,3 +326,21 @@ func TestMissingKeyIsRefused(t *testing.T) {
 		t.Error("a certificate without an Ed25519 key passes")
 	}
 }
+
+// A node has learned of a rotation that it has missed, and all nodes with the new key are lost. After a forced
+// recovery the node goes on with the authority that it has, and so do its peers.
+func TestKeyIsLost(t *testing.T) {
+	s := newSite(t, 3)
+	s.rotate()
+	s.rotate(3)
+	heard := RingOf(s.ring.Charters)
+	if got := heard.Reachable(3, 2); got.Generation() != 2 || !got.Nodes[3].Key.Equal(s.disks[3].key.Public()) {
+		t.Errorf("a node with authority 2 continues with the ring %+v", got)
+	}
+	if got := heard.Reachable(3, 1); got.Generation() != 1 {
+		t.Errorf("a node with the first authority continues with generation %d", got.Generation())
+	}
+	if got := heard.Reachable(1, 3); got != heard {
+		t.Errorf("a node with the latest authority continues with the ring %+v", got)
+	}
+}

@@ -34,6 +34,7 @@ import (
 	"dfs/internal/node/replicas"
 	"dfs/internal/streams/hub"
 	"dfs/shards"
+	"dfs/shards/arbiter"
 	"dfs/shards/group"
 	"dfs/shards/registry"
 	"dfs/shards/repair"
@@ -54,6 +55,8 @@ type instance struct {
 	firstView sync.Once
 	viewed    atomic.Pointer[[]views.Member] // the members of the root group's last view
 	repairs   repair.Counters                // of all replicas
+
+	evidence map[ids.Group]arbiter.Evidence // see examineReplicas
 
 	data     *datadir.Dir
 	journal  *os.File                // see fsstore.OpenJournal
@@ -147,6 +150,7 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 		n.cleanup.push("metrics", c.serve(metrics))
 	}
 
+	n.examineReplicas()
 	survey, err := n.surveyDisks()
 	if err != nil {
 		return err
@@ -228,6 +232,7 @@ func (n *instance) openRoot() (_ views.View, err error) {
 	c.Nodes = n.roster.Configured()
 	c.QuorumTimeout = time.Duration(n.cfg.Soft)
 	c.NoOpenFiles = n.mount.heldOwner() == 0
+	c.Recovered = n.evidence != nil
 	c.OnView = n.onView
 	c.OnNodes = n.members.OnConfigChanged
 	c.Landmark = n.stored.Get(group.Root)

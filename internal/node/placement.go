@@ -21,7 +21,7 @@ func (n *instance) openPlacement() {
 		},
 		Root: n.engine, Registry: n.registry, Router: n.router, Locals: n.locals, Disks: n.diskRecords,
 		Clock: n.clock.Time, Monotonic: sched.SinceBoot, Logger: n.log, Report: n.api.report,
-		Recovered: recovered, Evidence: n.data.Evidence(),
+		Recovered: recovered, Evidence: n.evidence,
 	})
 	n.api.placement = n.placement
 }

@@ -79,6 +79,7 @@ func (n *instance) surveyDisks() (*reassembly.Config, error) {
 func (n *instance) openReassembly(c *reassembly.Config) {
 	n.api.assembled = make(chan struct{})
 	if c == nil {
+		n.members.RefuseWhile(n.api.recovering.Load)
 		close(n.api.assembled)
 		return
 	}
@@ -122,6 +123,9 @@ func (n *instance) reassemble(ctx context.Context) {
 
 func (n *instance) finishReassembly(plan reassembly.Plan) error {
 	if plan.MissedSince != 0 {
+		if err := n.data.SetAmended(); err != nil { // the plan has the evidence of all replicas
+			return err
+		}
 		if err := n.data.SetRecovered(clock.Period{From: plan.MissedSince, Until: plan.MissedUntil}); err != nil {
 			return err
 		}

@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"slices"
 
@@ -16,6 +15,19 @@ import (
 	"dfs/shards/registry"
 	"dfs/views"
 )
+
+// examineReplicas sets n.evidence, if the survivors of dfs node recover have yet to amend the registry. It precedes
+// the opening of the disks.
+func (n *instance) examineReplicas() {
+	if !n.data.MustAmend() {
+		return
+	}
+	var unreadable []ids.Group
+	n.evidence, unreadable = n.data.Evidence()
+	if len(unreadable) > 0 {
+		n.log.Warn("cannot read some replicas; their groups may continue from older copies", "groups", unreadable)
+	}
+}
 
 // noteRecovery records since when the survivors of dfs node recover may have missed changes. Nothing has
 // happened since they restarted, so the floor of their first view is the last time at which one of them
@@ -35,9 +47,11 @@ func (n *instance) hostReplicas(ctx context.Context) {
 	if n.placement.AwaitRecords(ctx) != nil {
 		return
 	}
-	if err := n.data.ClearEvidence(); err != nil { // after a restart, the node need not wait again
-		n.engine.Abandon(err)
-		return
+	if n.evidence != nil { // after a restart, the node need not wait again
+		if err := n.data.SetAmended(); err != nil {
+			n.engine.Abandon(err)
+			return
+		}
 	}
 	n.host.Run(ctx)
 }
@@ -66,24 +80,34 @@ func (n *instance) finishRecovery(ctx context.Context, gap hlc.Gap, senders grou
 	return n.data.ClearRecovered()
 }
 
-// reserveSenders keeps the cluster from using an ID or an incarnation again that the registry has forgotten. The
-// groups would take the new sender's operations for repetitions, and report success without applying them.
-//
-// A node that is not in the cluster gets a fence, because the root group's log may have lost its claim too (RT18).
+// reserveSenders gives the registry what the groups remember of nodes and clients. Otherwise a new sender could get
+// an ID and an incarnation that the groups know. They would take its operations for repetitions, and report success
+// without applying them.
 func (n *instance) reserveSenders(ctx context.Context, senders group.Senders) (err error) {
 	for _, id := range slices.Sorted(maps.Keys(senders)) {
-		switch {
-		case id.IsClient():
+		if id.IsClient() {
 			err = n.clients.server.Reserve(ctx, id, senders[id])
-		case !slices.Contains(n.engine.Members(), id):
-			err = errors.Join(n.members.ReserveIDs(ctx, id),
-				registry.Fences{Client: n.registry}.Raise(ctx, group.Fence{Origin: id, Mount: senders[id]}))
+		} else {
+			err = n.reserveNode(ctx, id, senders[id])
 		}
 		if err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// reserveNode is reserveSenders for one node. A node that is not in the cluster gets a fence for all its
+// incarnations, because the root group's log may have lost their claims (RT18).
+func (n *instance) reserveNode(ctx context.Context, id ids.NodeID, s group.Sender) error {
+	fence := group.Fence{Origin: id, Mount: s.Fenced}
+	if !slices.Contains(n.engine.Members(), id) {
+		fence.Mount = max(s.Fenced, s.Incarnation)
+		if err := n.members.ReserveIDs(ctx, id); err != nil {
+			return err
+		}
+	}
+	return registry.Fences{Client: n.registry}.Raise(ctx, fence)
 }
 
 // markUnwrittenFiles declares the files lost that were created in a gap and have no contents. A survivor may

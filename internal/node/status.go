@@ -147,6 +147,9 @@ func (c *controlAPI) addLogs(st *control.Status) {
 
 // waitReason says what a node that does not serve yet is waiting for.
 func (c *controlAPI) waitReason(ctx context.Context) string {
+	if wait := c.placement.RecoveryWait(); !c.engine.Serving() && wait != "" {
+		return c.members.WaitReason() + "; " + wait
+	}
 	if !c.engine.Serving() {
 		return c.members.WaitReason()
 	}

@@ -210,6 +210,8 @@ func (c *Core) supervise(in Input) Action {
 	switch {
 	case s.Intact && in.LacksLandmark && in.IsMember(c.Self): // AR9
 		return Action{Kind: Distrust}
+	case r.View == 0 && s.Last > 0 && s.Phase != Confirmed: // AR4
+		return c.continueUnregistered(in)
 	case s.Phase == Unconfirmed && s.View.ID == r.View && slices.Equal(r.withView(&s.View).Members, r.Members):
 		return Action{Kind: Confirm, Record: r}
 	case s.Phase == Unconfirmed && s.View.ID > r.View:
@@ -234,6 +236,18 @@ func (c *Core) supervise(in Input) Action {
 		return c.continueFromLogs(in)
 	}
 	return Action{}
+}
+
+// continueUnregistered is for a replica that has a log, although its group has no registered view. A forced recovery
+// has turned the registry back, and the replica's disk did not work then (AR10). A first view would give its
+// operations lower versions than the log has. So the replica takes over, as one that is out of date.
+func (c *Core) continueUnregistered(in Input) Action {
+	self := []ids.NodeID{c.Self}
+	r := Record{
+		Epoch: in.Record.Epoch + 1, View: in.Standing.Last.View(), Members: self, Nodes: self,
+		Stale: true, Former: without(in.Record.Nodes, c.Self),
+	}
+	return in.ifFresh(Action{Kind: Put, Record: r})
 }
 
 // restored reports whether all wanted nodes are members of the registered view, and have its data.

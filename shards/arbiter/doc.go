@@ -42,7 +42,8 @@
 //	     The exceptions are that all of these members have lost their view state, and an operator's
 //	     declaration that all of them are lost.
 //	AR3  Only the node that took over carries its view state into the new epoch.
-//	AR4  A replica founds a group only while no view has ever been registered for it.
+//	AR4  A replica founds a group only while no view has ever been registered for it, and registers no first
+//	     view if it has a log.
 //	AR5  A replica's data is discarded only according to a record that was read after its engine
 //	     stopped: to rebuild it if it is not a registered member, and for good if it is neither
 //	     wanted nor among Record.Holders, or the group is gone.
@@ -56,5 +57,6 @@
 //	AR9  A member of the registered view whose log lacks the registered landmark neither confirms a view nor
 //	     takes over. It has been rolled back, and the other groups have not.
 //	AR10 After a forced recovery no replica runs until each survivor has amended the records with the views
-//	     that its replicas know (Record.Amend). So a record is never older than a log.
+//	     that its replicas know (Record.Amend). So no record is older than a log, unless the disk with that
+//	     log does not work then. Its later changes are among those that the recovery gives up.
 package arbiter

@@ -9,17 +9,9 @@ import (
 
 // Evidence is what the files of a stopped replica say about its group.
 type Evidence struct {
-	Epoch   uint32       `cbor:"1,keyasint,omitempty"`
-	View    ids.ViewID   `cbor:"2,keyasint,omitempty"` // the last that the replica has installed, or 0
-	Members []ids.NodeID `cbor:"3,keyasint,omitempty"` // of View, ascending
-	Nodes   []ids.NodeID `cbor:"4,keyasint,omitempty"` // the configuration of View, ascending
-	Last    ids.Version  `cbor:"5,keyasint,omitempty"` // of the log; 0 if it is empty
-}
-
-// NewEvidence returns the evidence of a replica in an epoch, with an installed view and a log that ends at last.
-func NewEvidence(epoch uint32, installed *views.View, last ids.Version) Evidence {
-	r := Record{}.withView(installed)
-	return Evidence{Epoch: epoch, View: r.View, Members: r.Members, Nodes: r.Nodes, Last: last}
+	Epoch uint32
+	View  views.View  // the last that the replica has installed; its ID is 0 if there is none
+	Last  ids.Version // of the log; 0 if it is empty
 }
 
 // Amend returns the record with the views that the replica on a node knows of, and r does not (AR10).
@@ -31,15 +23,16 @@ func NewEvidence(epoch uint32, installed *views.View, last ids.Version) Evidence
 // the missing views to new ones.
 //
 // The highest view wins in whichever order the survivors amend a record. Amend changes nothing once the group
-// has moved on to a later view or epoch.
+// has moved on to a later view or epoch. No replica has a later epoch than its record: a replica learns of an
+// epoch from its own node's registry, and the cluster continues with the latest registry of any survivor (V10).
 func (r Record) Amend(node ids.NodeID, e Evidence) Record {
-	if e.Epoch != r.Epoch { // a replica enters an epoch only after its own node has read it in the registry
+	if e.Epoch != r.Epoch {
 		return r
 	}
 	holders := r.Holders()
-	if e.View > r.View || e.View == r.View && e.View > 0 && len(r.Members) == 0 {
-		r = Record{Epoch: r.Epoch, View: e.View, Members: e.Members, Nodes: e.Nodes, Landmark: r.Landmark}
-		r.Former = without(holders, e.Nodes...)
+	if e.View.ID > r.View || e.View.ID == r.View && r.View > 0 && len(r.Members) == 0 {
+		r = r.withView(&e.View)
+		r.Former = without(holders, r.Nodes...)
 	}
 	// The replica was catching up with a view that no survivor has installed, as far as the record knows. So
 	// all members of that view are lost, and the longest log continues as one that is out of date.

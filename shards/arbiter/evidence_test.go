@@ -9,12 +9,11 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// AR10: the survivors arrive at the same record in any order, and a repetition changes nothing.
+// AR10: the latest view wins in any order of the survivors, and a repetition changes nothing.
 func TestAmend(t *testing.T) {
 	old := Record{Epoch: 2, View: 5, Members: nodes{1, 2, 3}, Nodes: nodes{1, 2, 3}}
 	member := func(id ids.ViewID, members ...ids.NodeID) Evidence {
-		v := view(id, members, members)
-		return NewEvidence(2, &v, ids.MakeVersion(id, 1))
+		return Evidence{Epoch: 2, View: view(id, members, members), Last: ids.MakeVersion(id, 1)}
 	}
 	learner := func(id ids.ViewID) Evidence { return Evidence{Epoch: 2, Last: ids.MakeVersion(id, 9)} }
 	type survivors = map[ids.NodeID]Evidence
@@ -25,7 +24,7 @@ func TestAmend(t *testing.T) {
 		want     Record
 	}{
 		{"nothing new", old, survivors{1: member(5, 1, 2, 3), 2: member(4, 1, 2), 4: {Epoch: 2}}, old},
-		{"an earlier epoch", old, survivors{1: {Epoch: 1, View: 6, Members: nodes{1}, Nodes: nodes{1}}}, old},
+		{"an earlier epoch", old, survivors{1: {Epoch: 1, View: view(6, nodes{1}, nodes{1})}}, old},
 		{
 			"the group has formed", Record{Epoch: 2, Nodes: nodes{1, 2, 3}}, survivors{1: member(5, 1, 2, 3)}, old,
 		},

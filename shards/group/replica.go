@@ -3,8 +3,6 @@ package group
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
-	"slices"
 	"sync/atomic"
 
 	"dfs/internal/index"
@@ -132,17 +130,6 @@ func (r *Replica) Sync(ctx context.Context, sched *tasks.Scheduler) error {
 		_, err = synced.Wait(ctx)
 	}
 	return err
-}
-
-// Fences returns the fences that the replica has applied. The one for SkipCounter comes last.
-func (r *Replica) Fences() (all []Fence) {
-	r.Index.At(system, hlc.Latest).Scan([]byte{tableFence}, []byte{tableFence + 1}, func(key, value []byte) bool {
-		mount, _ := binary.Uvarint(value)
-		all = append(all, Fence{Origin: ids.NodeID(binary.BigEndian.Uint32(key[1:])), Mount: uint32(mount)})
-		return true
-	})
-	slices.Reverse(all)
-	return all
 }
 
 // SkippedFences returns the group's value of SkipCounter, without blocking.

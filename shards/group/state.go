@@ -111,7 +111,7 @@ func StateOf(x *index.Index, g ids.Group, sub ids.Subgroup) ShardState {
 // the Holdings of all replicas.
 type Holdings struct {
 	Shards     map[ids.Subgroup]Holding `json:"shards"`              // the subgroups that are not Absent
-	LastNode   ids.NodeID               `json:"last_node,omitempty"` // the highest IDs that have sent an operation
+	LastNode   ids.NodeID               `json:"last_node,omitempty"` // the highest IDs of SendersOf
 	LastClient ids.NodeID               `json:"last_client,omitempty"`
 	Skipped    uint32                   `json:"skipped,omitempty"` // see SkipCounter
 }
@@ -166,18 +166,33 @@ func HoldingsOf(x *index.Index, g ids.Group, dataShards int) Holdings {
 	return h
 }
 
-// Senders has the highest incarnation of each node and client that has sent an operation.
-type Senders map[ids.NodeID]uint32
+// A Sender is what a group remembers of a node or a client. Either field may be 0.
+type Sender struct {
+	Incarnation uint32 `json:"incarnation,omitempty"` // the highest that has sent an operation
+	Fenced      uint32 `json:"fenced,omitempty"`      // see Fence.Mount
+}
+
+// Senders has a Sender for each node and client that some groups know.
+type Senders map[ids.NodeID]Sender
+
+// Add raises the entry of a node or a client to at least s.
+func (all Senders) Add(id ids.NodeID, s Sender) {
+	all[id] = Sender{max(all[id].Incarnation, s.Incarnation), max(all[id].Fenced, s.Fenced)}
+}
 
 // SendersOf returns the senders that the index of a replica knows.
 func SendersOf(x *index.Index) Senders {
 	all := Senders{}
-	x.At(system, hlc.Latest).Scan([]byte{tableLane}, []byte{tableLane + 1}, func(key, value []byte) bool {
-		origin := ids.NodeID(binary.BigEndian.Uint32(key[1:]))
-		lane := codec.NewDecoder(value)
-		all[origin] = max(all[origin], lane.Uint32())
-		return true
-	})
+	scan := func(table byte, sender func(first uint32) Sender) {
+		x.At(system, hlc.Latest).Scan([]byte{table}, []byte{table + 1}, func(key, value []byte) bool {
+			first, _ := binary.Uvarint(value)
+			all.Add(ids.NodeID(binary.BigEndian.Uint32(key[1:])), sender(uint32(first)))
+			return true
+		})
+	}
+	scan(tableLane, func(incarnation uint32) Sender { return Sender{Incarnation: incarnation} })
+	scan(tableFence, func(mount uint32) Sender { return Sender{Fenced: mount} })
+	delete(all, SkipCounter)
 	return all
 }
 

@@ -36,24 +36,14 @@ func (f Fences) List(ctx context.Context, current bool) (all []group.Fence, err 
 	return all, nil
 }
 
-// Raise records fences in their order, unless the registry has them or later ones.
-func (f Fences) Raise(ctx context.Context, fences ...group.Fence) error {
-	for _, fence := range fences {
-		s, _ := f.Snapshot()
-		if known, _ := Get[uint32](s, FenceKey(fence.Origin)); known >= fence.Mount {
-			continue
+// Raise records a fence, unless the registry has it or a later one.
+func (f Fences) Raise(ctx context.Context, fence group.Fence) error {
+	return Update(ctx, f.Client, FenceKey(fence.Origin), func(old *uint32) (*uint32, error) {
+		if fence.Mount == 0 || old != nil && *old > fence.Mount {
+			return old, nil
 		}
-		err := Update(ctx, f.Client, FenceKey(fence.Origin), func(old *uint32) (*uint32, error) {
-			if old != nil && *old > fence.Mount {
-				return old, nil
-			}
-			return &fence.Mount, nil
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
+		return &fence.Mount, nil
+	})
 }
 
 // Skip implements gateway.FenceRegistry.

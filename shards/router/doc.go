@@ -88,8 +88,8 @@
 // before the new holder uses that group (RT10).
 //
 // A forced recovery can turn the registry's counter back. A router that knows a higher count could then open
-// no session, because no gateway would find the count to give to its group. So the nodes copy their groups'
-// fences back into the registry (registry.Fences.Raise), and a gateway stops a client whose count is still higher.
+// no session, because no gateway would find the count to give to its group. So the nodes copy the counts of
+// their groups back into the registry, and a gateway stops a client whose count is still higher.
 //
 // # Formats
 //

@@ -23,6 +23,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/clock"
 	"dfs/internal/rpc"
+	"dfs/shards/group"
 	"dfs/shards/registry"
 )
 
@@ -392,14 +393,15 @@ func TestNoClientDuringRecovery(t *testing.T) {
 func TestReserve(t *testing.T) {
 	c := newCluster(t)
 	_, home := c.mounted()
-	for id, incarnation := range []uint32{1: 5, 2: 1, 3: 2} {
-		if id == 0 {
-			continue
-		}
-		if err := home.Reserve(t.Context(), ids.ClientID(uint32(id)), incarnation); err != nil {
+	reserve := func(client uint32, known group.Sender) {
+		t.Helper()
+		if err := home.Reserve(t.Context(), ids.ClientID(client), known); err != nil {
 			t.Fatal(err)
 		}
 	}
+	reserve(1, group.Sender{Incarnation: 5})
+	reserve(2, group.Sender{Incarnation: 1})
+	reserve(3, group.Sender{Fenced: 2})
 	if last := home.LastID(); last != ids.ClientID(3) {
 		t.Errorf("the last ID is that of client %d, want 3", last.ClientNumber())
 	}
@@ -408,10 +410,10 @@ func TestReserve(t *testing.T) {
 	if w.Incarnation != 6 {
 		t.Errorf("the next mount has incarnation %d, want 6", w.Incarnation)
 	}
-	if err := home.Reserve(t.Context(), ids.ClientID(1), 6); err != nil { // by a slower survivor
-		t.Fatal(err)
-	}
+	reserve(1, group.Sender{Incarnation: 6}) // by a slower survivor
 	c.want(errs.OK, home, clientlink.Hello{Action: clientlink.Link, Incarnation: 6})
+	reserve(1, group.Sender{Incarnation: 6, Fenced: 6})
+	c.want(errs.Fenced, home, clientlink.Hello{Action: clientlink.Link, Incarnation: 6})
 }
 
 // CN2: an incarnation inherits only the current mount, and a fence of that mount ends it too.

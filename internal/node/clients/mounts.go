@@ -9,6 +9,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
+	"dfs/shards/group"
 	"dfs/shards/registry"
 )
 
@@ -144,31 +145,40 @@ func (s *Server) attach(ctx context.Context, h *clientlink.Hello, incarnation ui
 	})
 }
 
-// Reserve makes sure that no later mount gets the ID and the incarnation with which a client has reached a group.
-// The registry may have forgotten both in a forced recovery. Reserve then ends that mount, and releases its locks.
-// No client may be served meanwhile.
-func (s *Server) Reserve(ctx context.Context, id ids.NodeID, incarnation uint32) error {
+// Reserve restores what the groups remember of a client, and a forced recovery may have taken from the registry.
+// No later mount gets the client's ID with an incarnation that the groups know. If the registry has forgotten the
+// client or its last mount, Reserve ends that mount and releases its locks.
+//
+// The caller must serve no client before it has passed all clients to Reserve, in the order of their IDs.
+func (s *Server) Reserve(ctx context.Context, id ids.NodeID, known group.Sender) error {
 	if _, err := s.cfg.Registry.Refresh(ctx); err != nil {
 		return err
 	}
 	r := s.roll().records[id]
-	if r != nil && r.Incarnation >= incarnation || r == nil && id < s.LastID() {
+	if r == nil && id < s.LastID() { // its record was deleted on purpose
 		return nil
 	}
-	if err := s.cfg.Backend.ReleaseLocks(ctx, id, incarnation); err != nil {
-		return err
+	last := max(known.Incarnation, known.Fenced)
+	if r == nil || r.Incarnation < last {
+		if err := s.cfg.Backend.ReleaseLocks(ctx, id, last); err != nil {
+			return err
+		}
 	}
 	if r == nil {
 		return s.ReserveIDs(ctx, id)
 	}
-	return s.update(ctx, id, func(r *record) error {
-		if r.Incarnation < incarnation {
-			r.Incarnation = incarnation
+	err := s.update(ctx, id, func(r *record) error {
+		if r.Incarnation < last {
+			r.Incarnation = last
 			r.Kept = 0
 			r.enter(control.ClientUnmounted, 0, s.cfg.Clock())
 		}
 		return nil
 	})
+	if err != nil {
+		return err
+	}
+	return registry.Fences{Client: s.cfg.Registry}.Raise(ctx, group.Fence{Origin: id, Mount: known.Fenced})
 }
 
 // detach ends a mount at its own request.

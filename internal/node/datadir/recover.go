@@ -31,6 +31,8 @@ type Recovered struct {
 	// Unreadable are the groups whose replica on this node cannot be opened, for example for lack of its disk. They
 	// may continue from an older copy on another node.
 	Unreadable []ids.Group
+	// Strangers have joined after this node dropped out of the root group. The recovery takes them for lost.
+	Strangers []ids.NodeID
 }
 
 // A RecoveredReplica may continue its group if no other current replica remains.
@@ -85,11 +87,8 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 	}
 	r = Recovered{Node: i.id.Node, Lost: lost}
 	r.Remaining = without(v.NodeIDs(), lost)
-	r.Quorum = len(r.Remaining) >= v.Quorum() && len(begun) == 0
-	evidence, err := i.examineReplicas(&r, layout, records)
-	if err != nil {
-		return r, err
-	}
+	r.Quorum = len(r.Remaining) >= v.Quorum() && len(begun) == 0 && !node.mustAmend() // V10
+	i.examineReplicas(&r, v, layout, records)
 	r.Stale, err = i.id.CheckData(v, lost, layout, records)
 	if r.Quorum && (err != nil || len(r.Stale)+len(r.Replicas) == 0) {
 		err := errs.New(errs.Invalid, "a quorum remains: %s", ids.Names(r.Remaining))
@@ -117,7 +116,7 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 	err = d.nodeFile().update(func(s *nodeState) {
 		s.Recovering = lost
 		s.Missed = missed
-		s.Evidence = &evidence
+		s.Amended = false
 	})
 	if err != nil {
 		return r, err
@@ -127,11 +126,28 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 	if err := file.Save(state); err != nil {
 		return r, err
 	}
+	if err := d.abandonRotation(); err != nil {
+		return r, err
+	}
 	// Until now, the landmarks had to keep the node from following the others into an older state.
 	if err := d.forgetLandmarks(); err != nil {
 		return r, err
 	}
 	return r, d.nodeFile().update(func(s *nodeState) { s.Recovering = nil })
+}
+
+// abandonRotation applies identity.Ring.Reachable to the stored ring.
+func (d *Dir) abandonRotation() error {
+	state, err := d.LoadKeyState()
+	if err != nil || state.Ring.Generation() == 1 {
+		return err
+	}
+	creds, err := LoadCredentials(d.Path, time.Now)
+	if err != nil {
+		return err
+	}
+	state.Ring = state.Ring.Reachable(creds.Name.Node, creds.Authority().Generation())
+	return d.SaveKeyState(state)
 }
 
 // checkNotRecovering fails with errs.Invalid if Recover has been interrupted.
@@ -188,22 +204,54 @@ func (d *Dir) Recovered() (missed clock.Period, ok bool) {
 	return *state.Missed, true
 }
 
-// Evidence returns what the node's replicas knew when Recover changed the view state by force. It returns nil if
-// there was no such recovery, and after ClearEvidence.
-func (d *Dir) Evidence() map[ids.Group]arbiter.Evidence {
+// MustAmend reports whether Recover has changed the view state by force, and the survivors have not all amended the
+// registry yet (AR10).
+func (d *Dir) MustAmend() bool {
 	state, _ := d.nodeFile().read() // cannot fail, because Open has left the state in memory
-	if state.Evidence == nil {
-		return nil
-	}
-	return *state.Evidence
+	return state.mustAmend()
 }
 
-// ClearEvidence durably makes Evidence return nil. It writes nothing if Evidence does so already.
-func (d *Dir) ClearEvidence() error {
-	if d.Evidence() == nil {
-		return nil
+func (s nodeState) mustAmend() bool { return s.Missed != nil && !s.Amended }
+
+// SetAmended durably makes MustAmend report false.
+func (d *Dir) SetAmended() error {
+	return d.nodeFile().update(func(s *nodeState) { s.Amended = true })
+}
+
+// Evidence returns what the replicas of a node know of their groups, and the groups whose replica cannot be opened.
+// The node must not have opened its disks yet. evidence is never nil.
+func (d *Dir) Evidence() (evidence map[ids.Group]arbiter.Evidence, unreadable []ids.Group) {
+	evidence = map[ids.Group]arbiter.Evidence{}
+	t, err := readDiskTable(d.Path)
+	if err != nil { // the node is about to fail for that
+		return evidence, nil
 	}
-	return d.nodeFile().update(func(s *nodeState) { s.Evidence = nil })
+	for _, g := range t.groups() {
+		e, _, err := examineReplica(d.Identity, t.path(g), g)
+		if err != nil {
+			unreadable = append(unreadable, g)
+		} else {
+			evidence[g] = e
+		}
+	}
+	return evidence, unreadable
+}
+
+// examineReplica returns the evidence of a stopped replica, and the time of its last operation. A replica that has
+// lost one of its files joins its group like a new one, so zero values describe what that file had.
+func examineReplica(id Identity, path string, g ids.Group) (e arbiter.Evidence, upto hlc.Timestamp, _ error) {
+	replica := &Inspection{id: id, dir: Dir{Path: path, Group: g}}
+	if err := replica.openLog(false); err != nil {
+		return e, 0, err
+	}
+	e.Last, upto = replica.vlog.Last()
+	state, _, _ := replica.dir.loadView()
+	e.View = state.View
+	if !replica.dir.HasLostLog() {
+		stored, _ := replica.dir.replicaFile().read()
+		e.Epoch = stored.Epoch
+	}
+	return e, upto, replica.vlog.Close()
 }
 
 // SetRecovered durably sets the result of Recovered.
@@ -213,7 +261,10 @@ func (d *Dir) SetRecovered(missed clock.Period) error {
 
 // ClearRecovered durably makes Recovered report false.
 func (d *Dir) ClearRecovered() error {
-	return d.nodeFile().update(func(s *nodeState) { s.Missed = nil })
+	return d.nodeFile().update(func(s *nodeState) {
+		s.Missed = nil
+		s.Amended = false
+	})
 }
 
 // checkRecoverable fails if recovery without the lost nodes is impossible.
@@ -280,29 +331,20 @@ func (i *Inspection) checkLastReplicas(
 	return nil
 }
 
-// examineReplicas sets r.Replicas and r.Unreadable, and returns the evidence of all replicas that can be read.
+// examineReplicas sets r.Replicas, r.Unreadable and r.Strangers. root is the last view of the root group.
 func (i *Inspection) examineReplicas(
-	r *Recovered, layout placement.Layout, records map[ids.Group]arbiter.Record,
-) (map[ids.Group]arbiter.Evidence, error) {
-	evidence := map[ids.Group]arbiter.Evidence{}
+	r *Recovered, root views.View, layout placement.Layout, records map[ids.Group]arbiter.Record,
+) {
 	for _, g := range i.disks.groups() {
-		replica := &Inspection{id: i.id, dir: Dir{Path: i.disks.path(g), Group: g}}
-		if replica.openLog(false) != nil {
+		e, upto, err := examineReplica(i.id, i.disks.path(g), g)
+		if err != nil {
 			r.Unreadable = append(r.Unreadable, g)
 			continue
 		}
-		last, upto := replica.vlog.Last()
-		if err := replica.vlog.Close(); err != nil {
-			return nil, err
+		configured := e.View.NodeIDs()
+		if e.View.ID > records[g].View {
+			r.Strangers = append(r.Strangers, without(configured, slices.Concat(root.NodeIDs(), records[g].Holders()))...)
 		}
-		// A replica that has lost one of these files joins its group like a new one, so zero values describe it.
-		state, _, _ := replica.dir.loadView()
-		stored, _ := replica.dir.replicaFile().read()
-		if !replica.dir.HasLostLog() {
-			evidence[g] = arbiter.NewEvidence(stored.Epoch, &state.View, last)
-		}
-
-		configured := state.View.NodeIDs()
 		if slices.Contains(records[g].Former, i.id.Node) { // the takeover may have cleared its view state
 			configured = append(configured, records[g].Nodes...)
 		}
@@ -313,5 +355,5 @@ func (i *Inspection) examineReplicas(
 			r.Replicas = append(r.Replicas, RecoveredReplica{g, layout.OwnerOf(ids.Namespace) == g, upto, others})
 		}
 	}
-	return evidence, nil
+	r.Strangers = slices.Compact(slices.Sorted(slices.Values(r.Strangers)))
 }

@@ -40,15 +40,3 @@ func TestRecoveredViewFollowsLog(t *testing.T) {
 		}
 	}
 }
-
-// AR10: a survivor without replicas has evidence too, and so waits for the other survivors after a restart.
-func TestEmptyEvidenceIsKept(t *testing.T) {
-	d := dirAt(t.TempDir())
-	err := d.nodeFile().update(func(s *nodeState) { s.Evidence = &map[ids.Group]arbiter.Evidence{} })
-	if err != nil || d.Evidence() == nil {
-		t.Fatalf("the evidence is %v after %v", d.Evidence(), err)
-	}
-	if err := d.ClearEvidence(); err != nil || d.Evidence() != nil {
-		t.Errorf("the evidence is %v after it was cleared with %v", d.Evidence(), err)
-	}
-}

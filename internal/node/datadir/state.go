@@ -7,7 +7,6 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/clock"
-	"dfs/shards/arbiter"
 )
 
 // The names of the two kinds of stateFile.
@@ -50,8 +49,8 @@ type nodeState struct {
 	// describes the replicas on those disks.
 	Reassembly *Reassembly `cbor:"9,keyasint,omitempty"`
 
-	// Evidence is set together with Missed, and stays until all survivors have amended the registry. See Dir.Evidence.
-	Evidence *map[ids.Group]arbiter.Evidence `cbor:"10,keyasint,omitzero"`
+	// Amended says that all survivors have amended the registry since Missed was set. See Dir.MustAmend.
+	Amended bool `cbor:"10,keyasint,omitempty"`
 }
 
 // replicaState is what a replica remembers beside its log, its index and its view state.

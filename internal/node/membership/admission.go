@@ -59,6 +59,8 @@ type admission struct {
 	useToken func(context.Context, identity.Token, ed25519.PublicKey) error
 	// former, if set, returns the cluster from whose disks this one is being made, or nil; see Manager.Reassemble.
 	former func() *datadir.Label
+	// recovering, if set, reports whether no node may join; see Manager.RefuseWhile.
+	recovering func() bool
 	// diagnose is set by Manager.ServeDiagnosis, or nil.
 	diagnose DiagnoseFunc
 }
@@ -151,6 +153,10 @@ func withTokenHint(err error) error {
 // admit claims the token for the joiner (ID3), removes the node that it replaces, if any, and
 // issues its certificate. The joiner is then a learner; see promoteLearner.
 func (a *admission) admit(ctx context.Context, req identity.JoinRequest) (identity.JoinReply, error) {
+	if a.recovering != nil && a.recovering() {
+		return identity.JoinReply{}, errs.New(errs.Unavailable, "the cluster is recovering from the loss of its "+
+			"quorum, and admits no node until it serves; see dfs status")
+	}
 	authority := a.creds.Authority() // a token never earns the key of a later one
 	token, key, err := req.Check()
 	if err == nil {

@@ -46,6 +46,12 @@ func (m *Manager) Reassemble(former datadir.Label, open func() bool) {
 	}
 }
 
+// RefuseWhile makes the node admit no other for as long as recovering returns true. Call it before Connect.
+//
+// A node that joined during a forced recovery would not know of that recovery. It could get an ID that the
+// registry has forgotten, plan with a layout that is out of date, and serve clients too early.
+func (m *Manager) RefuseWhile(recovering func() bool) { m.admission.recovering = recovering }
+
 // ReserveIDs keeps new nodes from getting the IDs up to last. It needs a quorum.
 func (m *Manager) ReserveIDs(ctx context.Context, last ids.NodeID) error {
 	return m.admission.updateClaims(ctx, func(t *claimTable) error {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
@@ -61,7 +62,7 @@ type Config struct {
 
 	// Recovered says that the node starts after a forced recovery. The owner must then call Reconcile.
 	Recovered bool
-	// Evidence is what the node's replicas knew at that recovery. Unless it is nil, Run amends the records of the
+	// Evidence is what the node's replicas have known since that recovery. Unless it is nil, Run amends the records of the
 	// groups with it, and the owner must call AwaitRecords before it starts a replica. Report is then required.
 	Evidence map[ids.Group]arbiter.Evidence
 
@@ -84,7 +85,8 @@ type Controller struct {
 	mover     mover
 	measuring sync.Map // has each *group.Replica that measureSoon is reading
 
-	amended    atomic.Bool   // see AwaitRecords
+	testified  atomic.Bool   // the registry has this node's Config.Evidence
+	amended    atomic.Bool   // and that of all nodes; see AwaitRecords
 	reconciled chan struct{} // closed once the node may act on the layout; see Reconcile
 	awaited    atomic.Uint32 // see RecoveryWait
 
@@ -114,6 +116,7 @@ func New(cfg Config) *Controller {
 		cfg: cfg, viewed: make(chan struct{}, 1), replan: make(chan struct{}, 1),
 		state: State{Settings: cfg.Settings}, changed: make(chan struct{}), reconciled: make(chan struct{}),
 	}
+	c.testified.Store(cfg.Evidence == nil)
 	c.amended.Store(cfg.Evidence == nil)
 	if !cfg.Recovered {
 		close(c.reconciled)
@@ -178,10 +181,10 @@ func (c *Controller) Run(ctx context.Context) {
 		})
 	})
 	loops.Go(func() { c.loop(ctx, nil, func(s *State) { c.mover.reconcile(ctx, s.Tasks()) }) })
-	c.amendRecords(ctx) // the node's record tells the others that this is done
+	c.amendRecords(ctx)
 	var published time.Duration
 	c.loop(ctx, c.replan, func(s *State) {
-		c.warn(ctx, "restore the fences of a group", c.restoreFences(ctx, s))
+		c.warn(ctx, "restore the count of skipped fences", c.restoreSkips(ctx, s))
 		if _, exists := s.Nodes[s.Self]; s.view.Configured(s.Self) && (!exists || s.Monotonic-published >= publishPeriod) {
 			published = s.Monotonic
 			c.warn(ctx, "publish the node's record", c.publish(ctx))
@@ -321,6 +324,9 @@ func (c *Controller) publish(ctx context.Context) error {
 
 // updateRecord does the work of publish.
 func (c *Controller) updateRecord(ctx context.Context) error {
+	if !c.testified.Load() { // the others take a new record for the sign of that
+		return errs.New(errs.Unavailable, "the node has not begun its recovery yet")
+	}
 	s, _ := c.current()
 	now := NodeRecord{
 		Zone: s.Zone, Machine: s.Machine, Disks: c.cfg.Disks(), Sizes: map[ids.Subgroup]int64{},

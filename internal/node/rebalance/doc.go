@@ -15,8 +15,9 @@
 //  1. Each survivor amends the records of the groups with the views that its replicas know, and then publishes
 //     its NodeRecord. No replica starts until all have (Controller.AwaitRecords).
 //  2. The groups form views, and say which subgroups they have. Each subgroup goes to the group with its latest
-//     copy (Controller.Reconcile). The groups' fences go back into the registry.
-//  3. The node reserves the IDs and incarnations that the groups have seen, and only then serves clients.
+//     copy (Controller.Reconcile).
+//  3. The node restores the IDs, incarnations and fences that the groups have seen. Only then does it serve
+//     clients and admit nodes.
 //
 // Invariants
 //

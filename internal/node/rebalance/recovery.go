@@ -49,11 +49,15 @@ func (c *Controller) amendRecords(ctx context.Context) {
 		for {
 			err := registry.Update(ctx, c.cfg.Registry, arbiter.Key(g), amend)
 			c.warn(ctx, "amend the record of a group", err)
-			if err == nil || c.cfg.Scheduler.Sleep(ctx, retryDelay) != nil {
+			if err == nil {
 				break
+			}
+			if c.cfg.Scheduler.Sleep(ctx, retryDelay) != nil {
+				return
 			}
 		}
 	}
+	c.testified.Store(true)
 }
 
 // AwaitRecords waits until every node of the cluster has amended the records of the groups (AR10). It returns at once
@@ -80,21 +84,18 @@ func (s *State) unheard() []ids.NodeID {
 	return slices.DeleteFunc(s.view.NodeIDs(), func(n ids.NodeID) bool { return slices.Contains(heard, n) })
 }
 
-// restoreFences copies the fences of the local replicas into the registry, if a forced recovery has left
-// the registry with a lower group.SkipCounter. Reconcile cannot do that, because its router would first learn the
-// higher count from one group, and could then open no session with the next.
-func (c *Controller) restoreFences(ctx context.Context, s *State) error {
+// restoreSkips raises the registry's group.SkipCounter to that of the local replicas. That changes something only
+// after a forced recovery. Reconcile cannot do it, because its router would first learn the higher count from one
+// group, and could then open no session with the next.
+func (c *Controller) restoreSkips(ctx context.Context, s *State) error {
+	count := group.Fence{Origin: group.SkipCounter}
 	for _, l := range c.cfg.Locals() {
-		if l.SkippedFences() <= s.Skipped || !l.Acquire() {
-			continue
-		}
-		fences := l.Fences()
-		l.Release()
-		if err := (registry.Fences{Client: c.cfg.Registry}).Raise(ctx, fences...); err != nil {
-			return err
-		}
+		count.Mount = max(count.Mount, l.SkippedFences())
 	}
-	return nil
+	if count.Mount <= s.Skipped {
+		return nil
+	}
+	return registry.Fences{Client: c.cfg.Registry}.Raise(ctx, count)
 }
 
 // Reconcile brings the layout up to date with the groups after a forced recovery (RB5). Until it has succeeded,
@@ -104,8 +105,8 @@ func (c *Controller) restoreFences(ctx context.Context, s *State) error {
 // Reconcile waits for every group that has a replica in the cluster, because any of them may have the last copy
 // of a subgroup. It fails with ErrNamespaceLeft, or when ctx ends.
 //
-// The result has the senders that any group knows. The registry may have forgotten some of their IDs and
-// incarnations, and the caller must keep it from giving those out again.
+// The result has the nodes and clients that any group knows. The registry may have forgotten their IDs, incarnations
+// and fences, which the caller must restore.
 func (c *Controller) Reconcile(ctx context.Context) (group.Senders, error) {
 	if tasks.Closed(c.reconciled) {
 		return nil, nil
@@ -120,7 +121,7 @@ func (c *Controller) Reconcile(ctx context.Context) (group.Senders, error) {
 		}
 		if err == nil {
 			close(c.reconciled)
-			return allSenders(found), nil
+			return c.allSenders(found), nil
 		}
 		if errors.Is(err, ErrNamespaceLeft) {
 			return nil, err
@@ -132,11 +133,17 @@ func (c *Controller) Reconcile(ctx context.Context) (group.Senders, error) {
 	}
 }
 
-func allSenders(found map[ids.Group]inventory) group.Senders {
+func (c *Controller) allSenders(found map[ids.Group]inventory) group.Senders {
 	all := group.Senders{}
 	for _, inv := range found {
-		for id, incarnation := range inv.Senders {
-			all[id] = max(all[id], incarnation)
+		for id, sender := range inv.Senders {
+			all.Add(id, sender)
+		}
+	}
+	s, _ := c.current()
+	for _, r := range s.Groups { // a node may have had a replica, and sent nothing
+		for _, id := range r.Holders() {
+			all.Add(id, group.Sender{})
 		}
 	}
 	return all
@@ -144,9 +151,9 @@ func allSenders(found map[ids.Group]inventory) group.Senders {
 
 // RecoveryWait says what AwaitRecords or Reconcile is waiting for, or returns "". It does not block.
 func (c *Controller) RecoveryWait() string {
-	if s, ok := c.current(); ok && !c.amended.Load() && len(s.unheard()) > 0 {
-		return fmt.Sprintf("the recovery waits for %s, which may have the latest copy of some files; start all "+
-			"survivors, and remove one that cannot start with dfs node remove", ids.Names(s.unheard()))
+	if s, ok := c.current(); !c.amended.Load() && (!ok || len(s.unheard()) > 0) {
+		return "the recovery waits until all survivors run, because each may have the latest copy of some files; " +
+			"if one cannot start, stop the others, and name it to dfs node recover --lost on each"
 	}
 	if g := ids.Group(c.awaited.Load()); g != group.Root {
 		return fmt.Sprintf("the recovery needs a replica of group %d, which may have the last copy of some files", g)
@@ -248,8 +255,7 @@ func (c *Controller) askGroup(ctx context.Context, s *State, g ids.Group) (_ inv
 	return inv, err == nil && len(inv.Shards) == s.Shards+1
 }
 
-// serveInventory handles inventoryMethod. What it reports is current, and durable. It also gives the registry the
-// fences that only the group remembers.
+// serveInventory handles inventoryMethod. What it reports is current, and durable.
 func (c *Controller) serveInventory(ctx context.Context, r *group.Replica, _ rpc.None) (inv inventory, _ error) {
 	if err := r.Sync(ctx, c.cfg.Scheduler); err != nil {
 		return inv, err
@@ -258,11 +264,7 @@ func (c *Controller) serveInventory(ctx context.Context, r *group.Replica, _ rpc
 		inv.Shards = append(inv.Shards, r.Holding(sub))
 	}
 	inv.Senders = group.SendersOf(r.Index)
-	fences := r.Fences()
 	if err := r.Index.Err(); err != nil {
-		return inv, err
-	}
-	if err := (registry.Fences{Client: c.cfg.Registry}).Raise(ctx, fences...); err != nil {
 		return inv, err
 	}
 	return inv, r.Sync(ctx, c.cfg.Scheduler)

@@ -33,7 +33,7 @@ func (k *supervisor) prepareRewind(in arbiter.Input, a arbiter.Action) error {
 	switch {
 	case a.Kind == arbiter.Adopt && alone && k.state.Damage != nil:
 		return k.state.Damage
-	case a.Kind == arbiter.Put && alone && a.Record.Epoch > in.Record.Epoch && in.Record.View > 0 &&
+	case a.Kind == arbiter.Put && alone && a.Record.Epoch > in.Record.Epoch &&
 		(rolledBack || !slices.Contains(in.Record.Members, self)):
 		epoch = a.Record.Epoch
 	case a.Kind == arbiter.Adopt && !alone, a.Kind == arbiter.Confirm && !k.mustRewind():

@@ -160,6 +160,19 @@ func (p *process) startKeys() {
 	p.spawn(func() { h.Run(context.Background(), p.registry) })
 }
 
+// abandonRotation is the part of datadir.Recover that concerns the keys. f is nil if the run has none.
+func (f *keyFiles) abandonRotation(node ids.NodeID) {
+	if f == nil {
+		return
+	}
+	var state datadir.KeyState
+	if err := json.Unmarshal(f.state, &state); err != nil {
+		fail("%s cannot read its keys: %v", name(node), err)
+	}
+	state.Ring = state.Ring.Reachable(node, f.authority.Generation())
+	f.state = must(json.Marshal(state))
+}
+
 // noteKey records the first authority under which a node has used a key.
 func (r *rotations) noteKey(a *identity.Authority, key ed25519.PrivateKey) {
 	if public := string(identity.PublicKey(key)); r.firstUsed[public] == 0 {

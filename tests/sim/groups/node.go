@@ -43,7 +43,7 @@ func (p *process) startNode() {
 		},
 		Root: p.root.Engine, Registry: p.registry, Router: r, Locals: p.locals, Disks: p.diskRecords, Logger: logger,
 		Clock: p.clock.Time, Monotonic: c.now, Scheduler: scheduler,
-		Recovered: p.recovering, Evidence: p.evidence, Report: p.reporter(),
+		Recovered: p.recovering, Evidence: p.examineReplicas(), Report: p.reporter(),
 		Planner: func(l placement.Layout, facts placement.Cluster) placement.Layout { return c.planner(l, facts) },
 	})
 	host := replicas.New(replicas.Config{
@@ -84,7 +84,7 @@ func (p *process) startNode() {
 	p.spawn(func() { p.placement.Run(ctx) })
 	p.spawn(func() {
 		_ = p.placement.AwaitRecords(ctx) // cannot fail
-		p.evidence = nil
+		p.mustAmend = false
 		host.Run(ctx)
 	})
 	if p.recovering {
@@ -145,6 +145,7 @@ func (p *process) openRoot() {
 	machine.Formats = p.installed
 	machine.ValidateEntry = registry.Validate
 	cfg.Join = p.joins
+	cfg.Recovered = p.mustAmend
 	if p.c.reportsDisks {
 		cfg.OtherDisks = p.otherDisks
 	}

@@ -23,7 +23,6 @@ import (
 	"dfs/internal/node/upgrade"
 	"dfs/internal/streams/hub"
 	"dfs/shards"
-	"dfs/shards/arbiter"
 	"dfs/shards/group"
 	"dfs/shards/registry"
 	"dfs/shards/router"
@@ -50,8 +49,8 @@ type machine struct {
 
 	seen, stored *landmark.Set // of its routers and of its replicas; nil before the first start
 	recovering   bool          // see finishRecovery
-
-	evidence map[ids.Group]arbiter.Evidence // see datadir.Dir.Evidence
+	mustAmend    bool          // see datadir.Dir.MustAmend
+	lateGroup    ids.Group     // its replica gives no evidence, as if its disk came late; or 0
 
 	costs
 	cpu, disk resource

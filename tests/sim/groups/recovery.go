@@ -155,7 +155,8 @@ func (d *disaster) recover(registries map[ids.NodeID]registry.Snapshot) {
 		root.state = datadir.RecoveredView(root.state, d.loss.gone, last)
 		d.node(id).seen = nil
 		d.node(id).recovering = true
-		d.node(id).evidence = d.node(id).examineReplicas()
+		d.node(id).mustAmend = true
+		d.node(id).keyFiles.abandonRotation(id)
 	}
 	for _, m := range d.machines { // Recover forgets the landmarks, and registry.GivenUp excuses those of clients
 		m.seen = nil
@@ -175,11 +176,14 @@ func (d *disaster) recover(registries map[ids.NodeID]registry.Snapshot) {
 	d.then(d.delay(500*time.Millisecond), func() {}) // the faults and the workload go on for a while
 }
 
-// examineReplicas returns the evidence of a stopped node's replicas. The operator waits for a disk that only hangs.
+// examineReplicas returns rebalance.Config.Evidence. The operator has waited for a disk that only hangs.
 func (m *machine) examineReplicas() map[ids.Group]arbiter.Evidence {
+	if !m.mustAmend {
+		return nil
+	}
 	evidence := map[ids.Group]arbiter.Evidence{}
 	for g, s := range m.stores {
-		if g == group.Root || m.drives[m.located[g]].dead {
+		if g == group.Root || g == m.lateGroup || m.drives[m.located[g]].dead {
 			continue
 		}
 		log, err := versionlog.Open(m.logConfig(g))
@@ -188,7 +192,7 @@ func (m *machine) examineReplicas() map[ids.Group]arbiter.Evidence {
 		}
 		last, _ := log.Last()
 		_ = log.Close() // nothing was written
-		evidence[g] = arbiter.NewEvidence(s.epoch, &s.state.View, last)
+		evidence[g] = arbiter.Evidence{Epoch: s.epoch, View: s.state.View, Last: last}
 	}
 	return evidence
 }

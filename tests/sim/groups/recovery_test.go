@@ -11,19 +11,20 @@ import (
 	"dfs/tests/testenv"
 )
 
-// A play is a disaster with a fixed course, on five nodes. The seed chooses only the timing and the workload.
+// A play is a disaster with a fixed course. The seed chooses only the timing and the workload.
 type play struct {
 	*disaster
 	steps []func() (done bool) // each is repeated until it is done
+	late  ids.NodeID           // see interrupt; or 0
 }
 
 type nodeList = []ids.NodeID
 
-// runPlay runs the steps that write adds, and then has the survivors recovered by force. All shards have a copy on a
-// survivor, so none may be given up.
+// runPlay runs the steps that write adds, and then has the survivors recovered by force. The last survivor has
+// the highest ID. All shards have a copy on a survivor, so none may be given up.
 func runPlay(t *testing.T, first, survivors nodeList, write func(*play)) {
 	for seed := range testenv.Seeds(t, 1, 3) {
-		d := newIdleDisaster(seed, true, 5)
+		d := newIdleDisaster(seed, true, int(slices.Max(survivors)))
 		d.quietUntil = forever
 		d.aimed = false
 		d.loss.happened = true
@@ -46,6 +47,8 @@ func runPlay(t *testing.T, first, survivors nodeList, write func(*play)) {
 				d.crash(d.node(id), false, time.Millisecond)
 			}
 		})
+		p.await(func() bool { return d.recovered || d.refused })
+		p.await(p.interrupt)
 		p.proceed()
 		if failed := d.run(); failed != "" {
 			t.Fatal(report(t.Name(), d.scenario, failed))
@@ -55,6 +58,26 @@ func runPlay(t *testing.T, first, survivors nodeList, write func(*play)) {
 				d.turnedBack, d.beyondRepair(), d.loss.emptied)
 		}
 	}
+}
+
+// interrupt takes the late survivor down for so long that the others could take over their groups. It reports whether
+// the moment for that has come: at once if the others are a quorum, and otherwise when one has read the registry.
+func (p *play) interrupt() bool {
+	if p.late == 0 {
+		return true
+	}
+	hasRegistry := func(other *process) bool {
+		if other.id.IsClient() || other.id == p.late {
+			return false
+		}
+		snapshot, _ := other.registry.Snapshot()
+		return snapshot != nil
+	}
+	if len(p.nodes) == 2 && !slices.ContainsFunc(p.processes(), hasRegistry) {
+		return false
+	}
+	p.crash(p.node(p.late), false, 5*time.Second)
+	return true
 }
 
 func addGroupOn(l *placement.Layout, nodes nodeList) {
@@ -131,6 +154,7 @@ func TestRecoveryOfGroupThatHadNotFormed(t *testing.T) {
 // not take over with its shorter log, which lacks the shard that has arrived, and use the numbers of node 5's views again.
 func TestRecoveryOfFormerMember(t *testing.T) {
 	runPlay(t, nodeList{1, 2, 5}, nodeList{4, 5}, func(p *play) {
+		p.late = 5
 		p.edit(func(l *placement.Layout) { addGroupOn(l, nodeList{1, 2, 4, 5}) })
 		p.await(func() bool { return p.hasMembers(2, nodeList{1, 2, 4, 5}) })
 		p.edit(func(*placement.Layout) {}) // the view opens meanwhile
@@ -138,6 +162,34 @@ func TestRecoveryOfFormerMember(t *testing.T) {
 		p.edit(func(l *placement.Layout) { l.Groups[1].Nodes = nodeList{1, 2, 5} })
 		p.await(func() bool { return p.hasMembers(2, nodeList{1, 2, 5}) })
 		p.moveLastShard(2)
+	})
+}
+
+// AR4: as in TestRecoveryOfGroupThatHadNotFormed, but the disk with the log works only after the survivor has started. The
+// group must not be founded on top of that log.
+func TestRecoveryOfLateDisk(t *testing.T) {
+	runPlay(t, nodeList{1, 2, 5}, nodeList{5}, func(p *play) {
+		p.node(5).lateGroup = 2
+		p.do(func() { p.crash(p.node(3), false, 1500*time.Millisecond) })
+		p.edit(func(l *placement.Layout) { addGroupOn(l, nodeList{1, 3, 5}) })
+		p.leaveRoot(2, 5)
+		p.await(func() bool { return p.hasMembers(2, nodeList{1, 3, 5}) })
+		p.do(func() { p.fenceMount(p.node(1).process, p.running[ids.ClientID(1)]) }) // an operation for each group
+		p.await(func() bool { return p.node(5).process.replica(2).Engine.Progress().Durable > 0 })
+	})
+}
+
+// V10: only node 7 knows of a group, to which a shard has moved. The other survivors are a quorum of the new cluster,
+// but must not go on with their older registry.
+func TestRecoveryOfLateSurvivor(t *testing.T) {
+	runPlay(t, nodeList{1, 5, 6}, nodeList{5, 6, 7}, func(p *play) {
+		p.late = 7
+		p.leaveRoot(group.First, 5, 6)
+		p.edit(func(l *placement.Layout) { addGroupOn(l, nodeList{1, 2, 7}) })
+		p.await(func() bool { return p.hasMembers(2, nodeList{1, 2, 7}) })
+		p.moveLastShard(2)
+		p.leaveRoot(2, 7)
+		p.edit(func(l *placement.Layout) { l.LastMove++ }) // so that even node 7's registry is behind
 	})
 }
 
