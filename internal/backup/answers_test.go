@@ -66,6 +66,18 @@ func TestStaleListing(t *testing.T) {
 	})
 }
 
+// Without the idle note, a reader names the cut of the last round, which has the same files.
+func TestStaleListingLacksNote(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		m.startBackup(settings)
+		cut := m.addRounds(2)
+		m.sync(false)
+		s := m.store.clone()
+		s.unlisted[s.names("/idle/")[0]] = true
+		m.checkIntact(s, cut, "without the note")
+	})
+}
+
 // BS5, BS8: the cluster goes on although no listing shows its chain, and deletes all of the older chain.
 func TestStaleListingAndCluster(t *testing.T) {
 	simulate(t, func(t *testing.T, m *model) {

@@ -232,8 +232,11 @@ func (s *memStore) List(_ context.Context, prefix string) (listed []store.Object
 	if s.strikesLocked() {
 		return nil, errBusy
 	}
+	// No reader can guess the name of an idle note or of a first chain, so the weather hides neither.
+	// TestStaleListingLacksNote covers the note.
+	lags := prefix != "" && !strings.HasSuffix(prefix, "/idle/")
 	for _, name := range slices.Sorted(maps.Keys(s.objects)) {
-		if strings.HasPrefix(name, prefix) && !s.unlisted[name] && (prefix == "" || !s.strikesLocked()) {
+		if strings.HasPrefix(name, prefix) && !s.unlisted[name] && !(lags && s.strikesLocked()) {
 			listed = append(listed, store.Object{Name: name, Size: int64(len(s.objects[name])), Written: s.written[name]})
 		}
 	}
