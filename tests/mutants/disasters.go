@@ -12,8 +12,10 @@ var worstDays = []mutant{
 		"func(p Peer) bool { return gone(p.Node) })", "func(p Peer) bool { return gone(p.Node) && len(lost) < 3 })"),
 	one("disaster: a recovery repeats the views of a log that is ahead", "./internal/node/datadir TestRecoveredView",
 		"internal/node/datadir/recover.go", "max(state.View.ID, last.View())", "max(state.View.ID, 0*last.View())"),
-	one("disaster: a group that has a log is founded again", "./tests/sim/groups TestRecoveryOfGroupThatHadNotFormed",
-		"shards/arbiter/evidence.go", "if e.Epoch != r.Epoch {", "if e.Epoch != r.Epoch || r.View == 0 {"),
+	{"disaster: a group that has a log is founded again", "./tests/sim/groups TestRecoveryOfGroupThatHadNotFormed", []edit{
+		{"shards/arbiter/evidence.go", "if e.Epoch != r.Epoch {", "if e.Epoch != r.Epoch || r.View == 0 {"},
+		{"shards/arbiter/core.go", "case r.View == 0 && s.Last > 0 &&", "case false &&"},
+	}},
 	one("disaster: a former member takes over beside a longer log", "./tests/sim/groups TestRecoveryOfFormerMember",
 		"shards/arbiter/evidence.go", "if e.Epoch != r.Epoch {", "if e.Epoch != r.Epoch || r.View > 0 {"),
 	one("disaster: the registry keeps a lower count of skips", "./tests/sim/groups TestRecoveryOfSkippedFence",

@@ -14,8 +14,9 @@ import (
 // A play is a disaster with a fixed course. The seed chooses only the timing and the workload.
 type play struct {
 	*disaster
-	steps []func() (done bool) // each is repeated until it is done
-	late  ids.NodeID           // see interrupt; or 0
+	steps    []func() (done bool) // each is repeated until it is done
+	epilogue []func() (done bool) // the steps after the recovery
+	late     ids.NodeID           // see interrupt; or 0
 }
 
 type nodeList = []ids.NodeID
@@ -49,6 +50,7 @@ func runPlay(t *testing.T, first, survivors nodeList, write func(*play)) {
 		})
 		p.await(func() bool { return d.recovered || d.refused })
 		p.await(p.interrupt)
+		p.steps = append(p.steps, p.epilogue...)
 		p.proceed()
 		if failed := d.run(); failed != "" {
 			t.Fatal(report(t.Name(), d.scenario, failed))
@@ -175,7 +177,18 @@ func TestRecoveryOfLateDisk(t *testing.T) {
 		p.leaveRoot(2, 5)
 		p.await(func() bool { return p.hasMembers(2, nodeList{1, 3, 5}) })
 		p.do(func() { p.fenceMount(p.node(1).process, p.running[ids.ClientID(1)]) }) // an operation for each group
-		p.await(func() bool { return p.node(5).process.replica(2).Engine.Progress().Durable > 0 })
+		var last ids.Version
+		p.await(func() bool {
+			last, _ = p.node(5).process.replica(2).log.Last()
+			return last > 0
+		})
+		p.epilogue = append(p.epilogue, func() bool {
+			r := p.registry.records[2]
+			if r.Epoch > 1 && r.View > 0 && r.View <= last.View() && !r.Stale {
+				fail("AR4: group 2 has registered view %d, although its log has version %v", r.View, last)
+			}
+			return r.View > last.View()
+		})
 	})
 }
 
