@@ -91,16 +91,23 @@ func (r *Ring) Generation() int {
 //
 // A node that has missed a rotation first learns the new charter, and then asks a peer for the key. All nodes with
 // that key may be lost in between. The node would then refuse every link for ever, so it forgets the charters whose
-// keys it cannot get by itself. If another survivor has those keys, the node learns of them again.
-func (r *Ring) Reachable(node ids.NodeID, generation int) *Ring {
+// keys it cannot get by itself.
+//
+// Another survivor may have those keys, and the ring no longer names the nodes that have endorsed them. So believed is
+// the authority of the last forgotten charter, which the node may follow again without endorsements. It is zero if
+// the node forgets nothing.
+func (r *Ring) Reachable(node ids.NodeID, generation int) (_ *Ring, believed Fingerprint) {
 	if r.Generation() <= generation || r.Nodes[node].Sealed != nil {
-		return r
+		return r, believed
+	}
+	if a, ok := r.Charter().authority(); ok {
+		believed = a.Fingerprint()
 	}
 	charters := slices.DeleteFunc(slices.Clone(r.Charters), func(c Charter) bool { return c.Generation > generation })
 	if len(charters) == 0 {
-		return new(Ring)
+		return new(Ring), believed
 	}
-	return RingOf(charters)
+	return RingOf(charters), believed
 }
 
 // Witnesses returns the nodes that have started, with their keys.

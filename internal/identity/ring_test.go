@@ -334,13 +334,18 @@ func TestKeyIsLost(t *testing.T) {
 	s.rotate()
 	s.rotate(3)
 	heard := RingOf(s.ring.Charters)
-	if got := heard.Reachable(3, 2); got.Generation() != 2 || !got.Nodes[3].Key.Equal(s.disks[3].key.Public()) {
+	if got, _ := heard.Reachable(3, 2); got.Generation() != 2 || !got.Nodes[3].Key.Equal(s.disks[3].key.Public()) {
 		t.Errorf("a node with authority 2 continues with the ring %+v", got)
 	}
-	if got := heard.Reachable(3, 1); got.Generation() != 1 {
-		t.Errorf("a node with the first authority continues with generation %d", got.Generation())
+	first, believed := heard.Reachable(3, 1)
+	if first.Generation() != 1 {
+		t.Errorf("a node with the first authority continues with generation %d", first.Generation())
 	}
-	if got := heard.Reachable(1, 3); got != heard {
+	known := Trust{Generation: first.Generation(), Witnesses: first.Witnesses()}
+	if got, _ := known.Follow(s.ring.Charters, 3, believed); got.Generation != 3 {
+		t.Errorf("beside a survivor with the latest keys, that node follows only to generation %d", got.Generation)
+	}
+	if got, _ := heard.Reachable(1, 3); got != heard {
 		t.Errorf("a node with the latest authority continues with the ring %+v", got)
 	}
 }

@@ -22,6 +22,7 @@ func (n *instance) examineReplicas() {
 	if !n.data.MustAmend() {
 		return
 	}
+	n.log.Info("examining the replicas on the disks")
 	var unreadable []ids.Group
 	n.evidence, unreadable = n.data.Evidence()
 	if len(unreadable) > 0 {

@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"cmp"
 	"crypto/ed25519"
 	"crypto/x509"
 	"encoding/json"
@@ -16,6 +17,7 @@ import (
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
 )
 
 // The key directory (mode 0700) and its files. A standalone node has none.
@@ -107,6 +109,14 @@ func LoadCredentials(data string, clock func() time.Time) (*identity.Credentials
 type KeyState struct {
 	Ring  *identity.Ring `json:"ring"` // as last seen, for the times without a quorum; never nil
 	Spare identity.Spare `json:"spare,omitzero"`
+	// Believed is the result of identity.Ring.Reachable, until the node has stored another ring.
+	Believed identity.Fingerprint `json:"believed,omitzero"`
+}
+
+// Recovered returns the state with which a node continues after a forced recovery; see identity.Ring.Reachable.
+func (s KeyState) Recovered(node ids.NodeID, generation int) KeyState {
+	ring, believed := s.Ring.Reachable(node, generation)
+	return KeyState{Ring: ring, Spare: s.Spare, Believed: cmp.Or(believed, s.Believed)}
 }
 
 // keyFile is the content of the file ringName.

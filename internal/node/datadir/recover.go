@@ -77,7 +77,11 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 	if len(without(begun, lost)) > 0 {
 		return r, d.checkNotRecovering()
 	}
-	if err := i.id.checkRecoverable(v, without(lost, begun)); err != nil { // the view may lack begun already
+	further := without(lost, begun) // the view may lack begun already
+	if node.mustAmend() {           // and so it lacks the nodes of an earlier call
+		further = slices.DeleteFunc(further, func(n ids.NodeID) bool { return !v.Configured(n) })
+	}
+	if err := i.id.checkRecoverable(v, further); err != nil {
 		return r, err
 	}
 	var layout placement.Layout
@@ -136,7 +140,7 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 	return r, d.nodeFile().update(func(s *nodeState) { s.Recovering = nil })
 }
 
-// abandonRotation applies identity.Ring.Reachable to the stored ring.
+// abandonRotation applies KeyState.Recovered to the stored state.
 func (d *Dir) abandonRotation() error {
 	state, err := d.LoadKeyState()
 	if err != nil || state.Ring.Generation() == 1 {
@@ -146,8 +150,7 @@ func (d *Dir) abandonRotation() error {
 	if err != nil {
 		return err
 	}
-	state.Ring = state.Ring.Reachable(creds.Name.Node, creds.Authority().Generation())
-	return d.SaveKeyState(state)
+	return d.SaveKeyState(state.Recovered(creds.Name.Node, creds.Authority().Generation()))
 }
 
 // checkNotRecovering fails with errs.Invalid if Recover has been interrupted.

@@ -152,8 +152,12 @@ func (c *Controller) allSenders(found map[ids.Group]inventory) group.Senders {
 // RecoveryWait says what AwaitRecords or Reconcile is waiting for, or returns "". It does not block.
 func (c *Controller) RecoveryWait() string {
 	if s, ok := c.current(); !c.amended.Load() && (!ok || len(s.unheard()) > 0) {
-		return "the recovery waits until all survivors run, because each may have the latest copy of some files; " +
-			"if one cannot start, stop the others, and name it to dfs node recover --lost on each"
+		awaited := "all survivors"
+		if ok { // otherwise the root group has no view, and knows better who is missing
+			awaited = ids.Names(s.unheard())
+		}
+		return "the recovery waits for " + awaited + ", because each may have the latest copy of some files; " +
+			"if one cannot start, stop the others, and add it to --lost of dfs node recover on each"
 	}
 	if g := ids.Group(c.awaited.Load()); g != group.Root {
 		return fmt.Sprintf("the recovery needs a replica of group %d, which may have the last copy of some files", g)

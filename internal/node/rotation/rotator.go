@@ -95,7 +95,7 @@ func New(cfg Config) *Rotator {
 		self: cfg.Credentials.Name.Node, creds: cfg.Credentials, host: cfg.Host, log: cfg.Logger,
 		scheduler: cfg.Scheduler, wake: make(chan struct{}, 1), spare: cfg.State.Spare,
 	}
-	k.vouched.Store(new(identity.Fingerprint))
+	k.vouched.Store(&cfg.State.Believed)
 	k.publish(cfg.State.Ring)
 	return k
 }

@@ -169,8 +169,7 @@ func (f *keyFiles) abandonRotation(node ids.NodeID) {
 	if err := json.Unmarshal(f.state, &state); err != nil {
 		fail("%s cannot read its keys: %v", name(node), err)
 	}
-	state.Ring = state.Ring.Reachable(node, f.authority.Generation())
-	f.state = must(json.Marshal(state))
+	f.state = must(json.Marshal(state.Recovered(node, f.authority.Generation())))
 }
 
 // noteKey records the first authority under which a node has used a key.
