@@ -32,7 +32,8 @@ them has returned by then.
 
 It prints the time of the last change that the node has. If the node was down before the others were
 lost, later changes are gone. Lost nodes are refused if they return, so never use this during a
-network partition. Add new machines with dfs token create and dfs join.
+network partition. If some files have no copy on the survivors, it needs --force, and gives them up.
+Add new machines with dfs token create and dfs join.
 
 If all nodes have lost their data directories, --disk rebuilds the cluster from the disks that store
 its files, with history, snapshots and quotas. Run it on one machine, with a new data directory and all
@@ -91,7 +92,7 @@ func newNodeRecover(e *env) *cobra.Command {
 	cmd.Flags().StringSliceVar(&texts, "lost", nil, "ID of a lost node; repeat the flag or separate IDs by commas")
 	cmd.Flags().StringArrayVar((*[]string)(&f.disks), "disk", nil,
 		"`directory` with the files of this machine's former node; repeat it for each disk")
-	cmd.Flags().BoolVar(&f.force, "force", false, "finish a recovery from disks although some are missing or out of date")
+	cmd.Flags().BoolVar(&f.force, "force", false, "go on although some files have no copy left, or with --disk only an old one")
 	f.discard.addTo(cmd)
 	return cmd
 }
@@ -100,6 +101,11 @@ func newNodeRecover(e *env) *cobra.Command {
 func (e *env) recoverQuorum(ctx context.Context, f recoverFlags) error {
 	var approved bool
 	r, err := datadir.Recover(f.Data, f.lost, func(r datadir.Recovered) (_ bool, err error) {
+		if len(r.Gone) > 0 && !f.force {
+			return false, hint.Add(errs.New(errs.Invalid, "all copies of some files are lost with %s", ids.Names(r.Lost)),
+				"start one of these if it is not lost after all, or restore a backup into a new cluster; "+
+					"to give those files up and keep the others, add --force, first with --dry-run")
+		}
 		approved, err = e.approveNamed(ctx, f.discard, func() (string, error) { return recoveryEffect(r), nil })
 		return approved, err
 	})
@@ -237,6 +243,9 @@ func recoveryEffect(r datadir.Recovered) string {
 
 // recoveredGroups says how the groups of the lost nodes continue, as far as a stopped node can tell.
 func recoveredGroups(r datadir.Recovered) (lines []string) {
+	for _, g := range r.Gone {
+		lines = append(lines, fmt.Sprintf("group %d has no replica left, so its files are lost", g))
+	}
 	for _, g := range r.Stale {
 		lines = append(lines, fmt.Sprintf("group %d has only replicas that are out of date", g))
 	}
@@ -282,7 +291,7 @@ func (e *env) reportRecovery(r datadir.Recovered, data string) {
 	if !r.Quorum {
 		e.say("then repeat any recent dfs client revoke and dfs keys rotate, which the survivors may have missed")
 	}
-	if len(r.Stale)+len(r.Replicas) > 0 {
+	if len(r.Gone)+len(r.Stale)+len(r.Replicas) > 0 {
 		e.say("then list the files whose contents are gone: dfs lost MOUNT, or MOUNT/@snapshots/NAME")
 		e.say("other files may have the contents of the times above; keep your backups until you have checked")
 	}

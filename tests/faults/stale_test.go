@@ -258,6 +258,47 @@ func TestStaleSurvivors(t *testing.T) {
 	}
 }
 
+// One of two survivors cannot start. The operator repeats the recovery without it, and gives up the files of the
+// groups that the last node lacks. Each file is then intact, or is listed as lost.
+func TestLastSurvivor(t *testing.T) {
+	c := newSecure(t, noSettings)
+	for len(c.Nodes) < 5 {
+		c.grow()
+	}
+	c.awaitLayout("all nodes to hold data", 3, func(holders []ids.NodeID) bool { return len(holders) == 5 })
+	st := c.wholeStatus()
+	names := st.Groups[slices.IndexFunc(st.Groups, func(g control.Group) bool { return g.Namespace })]
+	lacksFiles := func(n ids.NodeID) bool {
+		return slices.ContainsFunc(st.Groups, func(g control.Group) bool { return g.HasFiles() && !slices.Contains(g.Nodes, n) })
+	}
+	last := int(names.Nodes[slices.IndexFunc(names.Nodes, lacksFiles)])
+	lost := slices.DeleteFunc(upTo(5), func(n int) bool { return n == last })
+	for n := 1; n <= 5; n++ {
+		c.shell(`cd $0; for i in $(seq 20); do echo $1-$i >$1-$i; done; sync $1-*`, c.path(n), fmt.Sprint(n))
+	}
+	c.kill(upTo(5)...)
+
+	const command = `$0 node recover --data $1 --lost $2 $3 2>&1`
+	data := c.Nodes[last-1].Config.Data
+	three := fmt.Sprintf("%d,%d,%d", lost[0], lost[1], lost[2])
+	four := fmt.Sprintf("%s,%d", three, lost[3])
+	c.shell(command, c.program, data, three, "--force")
+	if out := c.shell("! "+command, c.program, data, four, ""); !strings.Contains(out, "add --force") {
+		t.Fatalf("without --force: %s", out)
+	}
+	c.shell(command, c.program, data, four, "--force")
+	c.restart(last)
+	c.awaitMembers(last, 1)
+
+	unreadable := c.shell(`cd $0; for f in *-*; do text=$(cat $f 2>/dev/null) || echo $f; [ "${text:-$f}" = $f ]; done`, c.path(last))
+	listed := c.shell(`cd $1; $0 lost`, c.program, c.path(last))
+	got := strings.Fields(unreadable)
+	slices.Sort(got)
+	if want := slices.Sorted(slices.Values(strings.Fields(listed))); !slices.Equal(got, want) || len(got)%100 == 0 {
+		t.Errorf("of 100 files, %q are unreadable, and %q are listed as lost", got, want)
+	}
+}
+
 // Nodes that were declared lost, but return before the recovered node starts, may have accepted changes.
 // They stay.
 func TestStaleReplicaSparesRunningNodes(t *testing.T) {

@@ -24,6 +24,7 @@ type Recovered struct {
 	Lost      []ids.NodeID
 	Remaining []ids.NodeID // the new configuration
 	Stale     []ids.Group  // groups that have lost all up-to-date replicas, and with them recent changes
+	Gone      []ids.Group  // groups that have lost all replicas, and with them their files
 	Quorum    bool         // the configuration is unchanged until the node has started, and removes Lost
 	// Replicas are this node's replicas of the groups that have lost some. A node that was down does not
 	// know whether they are up to date.
@@ -48,7 +49,7 @@ type RecoveredReplica struct {
 //
 // If the remaining nodes are a quorum, Recover leaves the removal to them: see Dir.Forced. Otherwise
 // it changes the node's view state by force. It fails with errs.Invalid if
-// there is nothing to do, or if the cluster would continue without any replica of a shard. It fails with
+// there is nothing to do, or if the cluster would continue without any replica of the namespace. It fails with
 // errs.Corrupt if this node has the last replica of a shard, and has lost its log.
 //
 // Recover first passes its result to approve, and changes nothing unless that returns true. If it is
@@ -93,8 +94,8 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 	r.Remaining = without(v.NodeIDs(), lost)
 	r.Quorum = len(r.Remaining) >= v.Quorum() && len(begun) == 0 && !node.mustAmend() // V10
 	i.examineReplicas(&r, v, layout, records)
-	r.Stale, err = i.id.CheckData(v, lost, layout, records)
-	if r.Quorum && (err != nil || len(r.Stale)+len(r.Replicas) == 0) {
+	r.Stale, r.Gone, err = i.id.CheckData(v, lost, layout, records)
+	if r.Quorum && (err != nil || len(r.Gone) > 0 || len(r.Stale)+len(r.Replicas) == 0) {
 		err := errs.New(errs.Invalid, "a quorum remains: %s", ids.Names(r.Remaining))
 		return r, hint.Add(err, "start them, and then: dfs node remove ID")
 	}
@@ -286,25 +287,28 @@ func (id Identity) checkRecoverable(v views.View, lost []ids.NodeID) error {
 	return nil
 }
 
-// CheckData fails if all replicas of some subgroup are lost. It returns the groups whose remaining
-// replicas are out of date.
+// CheckData fails if all replicas of the namespace are lost. It returns the groups with files whose remaining
+// replicas are out of date, and those of which none remains.
 func (id Identity) CheckData(
 	v views.View, lost []ids.NodeID, layout placement.Layout, records map[ids.Group]arbiter.Record,
-) (stale []ids.Group, err error) {
+) (stale, gone []ids.Group, err error) {
 	remains := func(n ids.NodeID) bool { return v.Configured(n) && !slices.Contains(lost, n) }
 	for sub := range ids.Subgroup(id.Shards + 1) {
 		g := layout.OwnerOf(sub)
 		replicas := records[g].Holders()
-		if !slices.ContainsFunc(replicas, remains) {
-			err := errs.New(errs.Invalid, "all copies of some files are lost with %s", ids.Names(replicas))
-			return nil, hint.Add(err, "start one of these if it is not lost after all; "+
+		switch hasCopy := slices.ContainsFunc(replicas, remains); {
+		case slices.Contains(stale, g) || slices.Contains(gone, g):
+		case !hasCopy && sub == ids.Namespace:
+			err := errs.New(errs.Invalid, "all copies of the namespace are lost with %s", ids.Names(replicas))
+			return nil, nil, hint.Add(err, "start one of these if it is not lost after all; "+
 				"otherwise restore a backup into a new cluster: dfs backup restore --help")
-		}
-		if !slices.ContainsFunc(records[g].Members, remains) && !slices.Contains(stale, g) {
+		case !hasCopy:
+			gone = append(gone, g)
+		case !slices.ContainsFunc(records[g].Members, remains):
 			stale = append(stale, g)
 		}
 	}
-	return stale, nil
+	return stale, gone, nil
 }
 
 // checkLastReplicas fails if some files would remain only on this node, and its replica of them has no
@@ -314,7 +318,8 @@ func (i *Inspection) checkLastReplicas(
 ) error {
 	isOther := func(n ids.NodeID) bool { return n != r.Node && slices.Contains(r.Remaining, n) }
 	for _, g := range layout.Groups {
-		if !slices.Contains(layout.Owner, g.ID) || slices.ContainsFunc(records[g.ID].Holders(), isOther) {
+		if !slices.Contains(layout.Owner, g.ID) || slices.Contains(r.Gone, g.ID) ||
+			slices.ContainsFunc(records[g.ID].Holders(), isOther) {
 			continue
 		}
 		replica := &Inspection{id: i.id, dir: Dir{Path: i.disks.path(g.ID), Group: g.ID}}

@@ -10,7 +10,7 @@ import (
 	"dfs/views"
 )
 
-// Recovery needs a replica of each group, and reports those that are out of date.
+// Recovery needs a replica of the namespace, and reports the groups that are out of date or gone.
 func TestRecoverGroups(t *testing.T) {
 	id, layout := Identity{Node: 1, Shards: 1, Replicas: 2}, placement.Layout{Owner: []ids.Group{1, 2}}
 	v := views.View{ID: 5, Nodes: peersOf([]ids.NodeID{1, 2, 3, 4})}
@@ -18,14 +18,17 @@ func TestRecoverGroups(t *testing.T) {
 		1: {Nodes: []ids.NodeID{1, 2}, Members: []ids.NodeID{1, 2}},
 		2: {Nodes: []ids.NodeID{3, 4}, Members: []ids.NodeID{3}},
 	}
-	if stale, err := id.CheckData(v, []ids.NodeID{2, 3}, layout, records); err != nil || len(stale) != 1 || stale[0] != 2 {
+	if stale, _, err := id.CheckData(v, []ids.NodeID{2, 3}, layout, records); err != nil || len(stale) != 1 || stale[0] != 2 {
 		t.Errorf("without nodes 2 and 3: %v, %v", stale, err)
 	}
-	if _, err := id.CheckData(v, []ids.NodeID{3, 4}, layout, records); errs.KindOf(err) != errs.Invalid {
-		t.Errorf("without nodes 3 and 4: %v", err)
+	if _, gone, err := id.CheckData(v, []ids.NodeID{3, 4}, layout, records); err != nil || len(gone) != 1 || gone[0] != 2 {
+		t.Errorf("without nodes 3 and 4: %v, %v", gone, err)
+	}
+	if _, _, err := id.CheckData(v, []ids.NodeID{1, 2}, layout, records); errs.KindOf(err) != errs.Invalid {
+		t.Errorf("without nodes 1 and 2, which have the namespace: %v", err)
 	}
 	records[2] = arbiter.Record{Nodes: []ids.NodeID{3}, Members: []ids.NodeID{3}, Former: []ids.NodeID{4}}
-	if stale, err := id.CheckData(v, []ids.NodeID{3}, layout, records); err != nil || len(stale) != 1 {
+	if stale, _, err := id.CheckData(v, []ids.NodeID{3}, layout, records); err != nil || len(stale) != 1 {
 		t.Errorf("without node 3, which had taken over: %v, %v", stale, err)
 	}
 }

@@ -160,7 +160,9 @@ func (c *Controller) RecoveryWait() string {
 			"if one cannot start, stop the others, and add it to --lost of dfs node recover on each"
 	}
 	if g := ids.Group(c.awaited.Load()); g != group.Root {
-		return fmt.Sprintf("the recovery needs a replica of group %d, which may have the last copy of some files", g)
+		s, _ := c.current()
+		return fmt.Sprintf("the recovery needs a replica of group %d, which may have the last copy of some files; "+
+			"see dfs status on %s", g, ids.Names(s.staying(g, s.Groups[g].Holders(), 0)))
 	}
 	return ""
 }

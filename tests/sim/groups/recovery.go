@@ -17,7 +17,7 @@ import (
 
 // recovery is the outcome of dfs node recover.
 type recovery struct {
-	refused    bool // the survivors lack all copies of some files, and the run ends
+	refused    bool // the survivors lack all copies of the namespace, and the run ends
 	recovered  bool
 	turnedBack bool // the lost nodes had changed the registry without the survivors
 	missedMove bool // and so the owner of a subgroup
@@ -107,14 +107,18 @@ func (d *disaster) loseMajority(survivors []ids.NodeID) {
 	d.then(d.delay(pick(d.rng, 10*time.Millisecond, 500*time.Millisecond)), d.stopSurvivors)
 }
 
-// chooseSurvivors returns at most half of the nodes. It prefers those that have a replica of every subgroup.
+// chooseSurvivors returns at most half of the nodes. In most runs, it prefers those that have a replica of every subgroup.
 func (d *disaster) chooseSurvivors() (survivors []ids.NodeID) {
 	for range 10 {
 		survivors = slices.Clone(d.nodes)
 		d.rng.Shuffle(len(survivors), func(i, j int) { survivors[i], survivors[j] = survivors[j], survivors[i] })
 		survivors = survivors[:pick(d.rng, 1, len(d.nodes)/2, len(d.nodes)/2)]
 		lacking := func(g ids.Group) bool { return within(d.registry.records[g].Holders(), without(d.nodes, survivors)) }
-		if !slices.ContainsFunc(d.registry.layout.Owner, lacking) {
+		needed := d.registry.layout.Owner
+		if d.seed%8 == 7 {
+			needed = needed[:ids.Namespace+1]
+		}
+		if !slices.ContainsFunc(needed, lacking) {
 			break
 		}
 	}
@@ -140,12 +144,12 @@ func (d *disaster) stopSurvivors() {
 	d.recover(registries)
 }
 
-// recover is datadir.Recover on each survivor. registries has what each of them has applied.
+// recover is dfs node recover --force on each survivor. registries has what each of them has applied.
 func (d *disaster) recover(registries map[ids.NodeID]registry.Snapshot) {
 	for _, id := range d.nodes {
 		root, records := d.node(id).stores[group.Root], rebalance.Decode(registries[id], id)
 		cluster := datadir.Identity{Shards: dataShards}
-		if _, err := cluster.CheckData(root.state.View, d.loss.gone, records.Layout, records.Groups); err != nil {
+		if _, _, err := cluster.CheckData(root.state.View, d.loss.gone, records.Layout, records.Groups); err != nil {
 			d.note(id, "refuses to recover: %v", err)
 			d.refused = true
 			return
