@@ -222,7 +222,7 @@ func (b *bucket) getVersion(ctx context.Context, s *session, o Object) (data []b
 		_ = options.SetRange(0, 0) // the range is valid
 	} else {
 		op.checkLength = func(ctx context.Context, length int64, declared bool) error {
-			return b.checkLength(ctx, s, o, length, declared)
+			return b.checkLength(ctx, o, length, declared)
 		}
 	}
 	body, info, _, err := s.GetObject(withOperation(ctx, op), b.name, b.prefix+o.Name, options)
@@ -235,22 +235,22 @@ func (b *bucket) getVersion(ctx context.Context, s *session, o Object) (data []b
 // checkLength fails unless a download has as many bytes as its object. A reply without Content-Length
 // ends with its connection, so a cut reply looks complete, and the object would seem damaged.
 //
-// If the listing does not confirm the length, checkLength asks the server. The object may have been
-// replaced since the listing.
-func (b *bucket) checkLength(ctx context.Context, s *session, o Object, length int64, declared bool) error {
+// If the listing does not confirm the length, checkLength asks the server, because the object may have been
+// replaced since. It prefers a new listing to a HEAD request. A proxy that serves a page about its maintenance
+// with the status 200 would confirm the length of that page, but cannot make the page pass for a listing.
+func (b *bucket) checkLength(ctx context.Context, o Object, length int64, declared bool) error {
 	if listed := o.Size > 0; listed && length == o.Size || !listed && declared {
 		return nil
 	}
 	// The download is repeated if this request fails.
 	once := *b
 	once.policy = Policy{}
-	ctx = withOperation(ctx, operation{bucket: &once})
-	info, err := s.StatObject(ctx, b.name, b.prefix+o.Name, minio.StatObjectOptions{VersionID: o.Version})
+	current, err := Find(ctx, &once, o.Name)
 	switch {
 	case err != nil:
-		return errs.Wrap(errs.Unavailable, b.classifyS3(s, err), "cannot tell whether the reply is complete")
-	case info.Size >= 0 && info.Size != length:
-		return errCut(length, info.Size)
+		return errs.New(errs.Unavailable, "cannot tell whether the reply is complete: %v", err)
+	case current.Size >= 0 && current.Size != length:
+		return errCut(length, current.Size)
 	}
 	return nil
 }

@@ -208,6 +208,17 @@ func TestLengthOfResponses(t *testing.T) {
 	}
 }
 
+// A proxy answers with a page of its own, the status 200 and the headers of an object. That is no damaged object.
+func TestPageOfProxy(t *testing.T) {
+	setKeys(t)
+	s := scripted(t, func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Length", "13")
+		send(w, "<html></html>")
+	})
+	_, err := s.Read(t.Context(), store.Object{Name: "a", Size: 4096})
+	wantKind(t, err, errs.Unavailable)
+}
+
 // The policy allows no requests that name a version, and perhaps no listing of versions.
 func TestPolicyWithoutVersions(t *testing.T) {
 	setKeys(t)

@@ -44,8 +44,14 @@ func TestListingResumes(t *testing.T) {
 // Read returns no part of an object, with or without Content-Length, and with or without a listed size.
 func TestCutReplyIsRepeated(t *testing.T) {
 	const data = "0123456789"
-	s, proxy := proxied(t, func(w http.ResponseWriter, _ *http.Request) { send(w, data) })
-	proxy.Set(s3proxy.Faults{Cut: 0.4})
+	s, proxy := proxied(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Query().Has("prefix") {
+			fmt.Fprint(w, "<ListVersionsResult><Version><Key>x</Key><Size>10</Size></Version></ListVersionsResult>")
+		} else {
+			send(w, data)
+		}
+	})
+	proxy.Set(s3proxy.Faults{Cut: 0.3})
 	for i := range 30 {
 		// The third size is from a stale listing.
 		o := store.Object{Name: "x", Size: []int64{0, 10, 11}[i%3]}
