@@ -259,7 +259,7 @@ func TestStaleSurvivors(t *testing.T) {
 }
 
 // One of two survivors cannot start. The operator repeats the recovery without it, and gives up the files of the
-// groups that the last node lacks. Each file is then intact, or is listed as lost.
+// groups that the last node lacks. The other files stay intact.
 func TestLastSurvivor(t *testing.T) {
 	c := newSecure(t, noSettings)
 	for len(c.Nodes) < 5 {
@@ -273,9 +273,8 @@ func TestLastSurvivor(t *testing.T) {
 	}
 	last := int(names.Nodes[slices.IndexFunc(names.Nodes, lacksFiles)])
 	lost := slices.DeleteFunc(upTo(5), func(n int) bool { return n == last })
-	for n := 1; n <= 5; n++ {
-		c.shell(`cd $0; for i in $(seq 20); do echo $1-$i >$1-$i; done; sync $1-*`, c.path(n), fmt.Sprint(n))
-	}
+	originals := t.TempDir()
+	c.shell(`cd $0; echo small >small; head -c 32M /dev/urandom >large; cp * $1; sync $1/*`, originals, c.path(last))
 	c.kill(upTo(5)...)
 
 	const command = `$0 node recover --data $1 --lost $2 $3 2>&1`
@@ -290,12 +289,10 @@ func TestLastSurvivor(t *testing.T) {
 	c.restart(last)
 	c.awaitMembers(last, 1)
 
-	unreadable := c.shell(`cd $0; for f in *-*; do text=$(cat $f 2>/dev/null) || echo $f; [ "${text:-$f}" = $f ]; done`, c.path(last))
-	listed := c.shell(`cd $1; $0 lost`, c.program, c.path(last))
-	got := strings.Fields(unreadable)
-	slices.Sort(got)
-	if want := slices.Sorted(slices.Values(strings.Fields(listed))); !slices.Equal(got, want) || len(got)%100 == 0 {
-		t.Errorf("of 100 files, %q are unreadable, and %q are listed as lost", got, want)
+	// A small file is stored with the namespace, and a large one in all groups.
+	out := c.shell(`cd $1; cmp small $2/small; cmp large $2/large 2>&1 || $0 lost`, c.program, c.path(last), originals)
+	if !strings.HasPrefix(out, "cmp: large: Input/output error\nlarge\n    bytes ") {
+		t.Errorf("the large file is not lost in part: %s", out)
 	}
 }
 
