@@ -14,6 +14,7 @@ import (
 	"dfs/internal/backup/format"
 	"dfs/internal/backup/store"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 )
 
@@ -153,7 +154,7 @@ func TestBusyStore(t *testing.T) {
 		_, verified := a.Verify(t.Context(), 0, 0)
 		_, _, restored := restore(t, a, 0)
 		for _, err := range []error{extracted, verified, restored} {
-			if store.Judge(err) != store.Again {
+			if errs.KindOf(err) != errs.Unavailable || strings.Contains(hint.Of(err), "delete") {
 				t.Errorf("with all packs busy: %v", err)
 			}
 		}

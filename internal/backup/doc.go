@@ -74,6 +74,7 @@
 //	BA6   A reader calls an object damaged only if the whole object fails a checksum twice, and
 //	      missing only if the store also denies having it when asked by name. No other answer of
 //	      the store makes a file lost. A stale listing hides no round of a chain that it shows.
+//	      An object that the store cannot return costs only the files that need that object.
 //	BA7   A reader that needs archived objects names all of them in one error. A restore does so
 //	      before it changes the cluster.
 //	BI1   A restore deletes rows only after it has sealed all subgroups and found them unused.

@@ -33,6 +33,8 @@ type memStore struct {
 	reads   int
 
 	beforeRead func(name string) error // may be nil
+	// refuse, unless it is nil, may fail any request for a name. exists says whether the store has the object.
+	refuse func(name string, exists bool) error
 
 	archived map[string]bool
 	garbled  map[string]bool // the objects whose next download has a wrong byte
@@ -54,6 +56,16 @@ func newMemStore() *memStore {
 var errDown = errs.New(errs.IO, "the store is down")
 
 var errBusy = errs.New(errs.Unavailable, "the store is busy")
+
+func (s *memStore) refusal(name string) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.refuse == nil {
+		return nil
+	}
+	_, exists := s.objects[name]
+	return s.refuse(name, exists)
+}
 
 // strikesLocked reports whether a request meets a fault of s.weather.
 func (s *memStore) strikesLocked() bool { return s.weather != nil && s.weather.IntN(8) == 0 }
@@ -113,6 +125,9 @@ func (s *memStore) Location() store.Location {
 }
 
 func (s *memStore) Create(ctx context.Context, name string, data []byte, pace store.Pace) error {
+	if err := s.refusal(name); errs.KindOf(err) == errs.Unavailable {
+		return err
+	}
 	for portion := range slices.Chunk(data, 32<<10) {
 		if pace != nil {
 			if err := pace(ctx, len(portion)); err != nil {
@@ -170,6 +185,9 @@ func (s markedStore) Create(ctx context.Context, name string, data []byte, pace 
 }
 
 func (s *memStore) Read(_ context.Context, o store.Object) ([]byte, error) {
+	if err := s.refusal(o.Name); err != nil {
+		return nil, err
+	}
 	s.mu.Lock()
 	beforeRead := s.beforeRead
 	s.mu.Unlock()
@@ -201,6 +219,9 @@ func (s *memStore) Read(_ context.Context, o store.Object) ([]byte, error) {
 func (s *memStore) Prepare(context.Context) error { return nil }
 
 func (s *memStore) Probe(_ context.Context, o store.Object) error {
+	if err := s.refusal(o.Name); err != nil {
+		return err
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.archived[o.Name] {
@@ -210,6 +231,9 @@ func (s *memStore) Probe(_ context.Context, o store.Object) error {
 }
 
 func (s *memStore) Stat(_ context.Context, name string) (store.Object, error) {
+	if err := s.refusal(name); err != nil {
+		return store.Object{}, err
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch data, ok := s.objects[name]; {
@@ -254,6 +278,9 @@ func (s *memStore) Dirs(ctx context.Context) (dirs []string, _ error) {
 }
 
 func (s *memStore) Delete(_ context.Context, name string) error {
+	if err := s.refusal(name); errs.KindOf(err) == errs.Unavailable {
+		return err
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.locked {

@@ -65,12 +65,20 @@ type chain struct {
 	damaged map[string]bool // the objects that Verify has found damaged
 	loaded  survey          // of the rounds that load has read
 	earlier hlc.Timestamp   // the result of wholeInEarlierChain, if no loaded round is whole
+
+	unknown  map[string]error // why findUnlisted cannot tell whether an object exists
+	failures failures
 }
 
 // chainIDs is ListChains for the chains that the archive shows.
 func (a *Archive) chainIDs(ctx context.Context, known format.Chain) ([]format.Chain, error) {
-	found, err := ListChains(ctx, a.Store, cmp.Or(a.Chain, known))
-	return slices.DeleteFunc(found, func(id format.Chain) bool { return a.Chain != 0 && id != a.Chain }), err
+	if a.Chain == 0 {
+		return ListChains(ctx, a.Store, known)
+	}
+	if exists, err := HasChain(ctx, a.Store, a.Chain); !exists {
+		return nil, err
+	}
+	return []format.Chain{a.Chain}, nil
 }
 
 // listChain lists the rounds of a chain.

@@ -86,7 +86,9 @@ func newPackCache(im *Image) *packCache {
 	c.shelf.packs = map[int]*shelvedPack{}
 	c.shelf.dropped = func(number int) { c.setUnread(number, false) }
 	c.ctx, c.cancel = context.WithCancel(context.Background())
-	im.chain.Archive = im.chain.withStore(store.WithPatience(im.chain.Store, readPatience)).Archive
+	a := *im.chain.Archive
+	a.Store = store.WithPatience(a.Store, readPatience)
+	im.chain.Archive = &a
 	return c
 }
 
@@ -306,7 +308,9 @@ func (c *packCache) fetch(number int) (*pack, error) {
 	defer cancel()
 	p, err := c.im.readPack(ctx, number)
 	if err != nil && ctx.Err() == context.DeadlineExceeded {
-		err = errs.New(errs.Unavailable, "%s has not answered for %v", l.Target, readPatience)
+		name := c.im.packs[number]
+		err = errs.New(errs.Unavailable, "%s has not answered for %v", l.URL(name), readPatience)
+		err = c.im.chain.blame(c.ctx, name, err)
 	}
 	return p, err
 }

@@ -13,7 +13,8 @@
 // the programs that copy a file or a tree (readahead.go).
 //
 // The store repeats requests, and says what an answer means (store.Judge). read.go has the evidence
-// on which a reader calls an object damaged or missing, and thaw.go lists archived objects.
+// on which a reader calls an object damaged or missing, blame.go tells an unreadable object from an
+// outage, and thaw.go lists archived objects.
 //
 // # Terms
 //

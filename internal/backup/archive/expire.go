@@ -132,7 +132,7 @@ func Discard(ctx context.Context, s store.Store, id, current format.Chain, reach
 var ErrNeeded = errs.New(errs.NotEmpty, "the chain may have moments that no other has")
 
 // intactEnd returns the cut of the last round that is not damaged. No later moment can be restored
-// anyway. If that round is archived, the result may be later than its cut.
+// anyway. If that round is archived or a note is unreadable, the result may be later than its cut.
 func (c *chain) intactEnd(ctx context.Context) (hlc.Timestamp, error) {
 	for number := c.count - 1; number >= 0; number-- {
 		switch r, err := c.round(ctx, number); store.Judge(err) {
@@ -140,7 +140,7 @@ func (c *chain) intactEnd(ctx context.Context) (hlc.Timestamp, error) {
 		case store.Archived:
 			return c.endBound(number), nil
 		default:
-			return max(r.Cut, c.idleUntil()), err
+			return max(r.Cut, c.idleUntil(), c.note.unread), err
 		}
 	}
 	return 0, nil

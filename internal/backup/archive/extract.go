@@ -322,9 +322,8 @@ func (e *extraction) want(file sizedFile, f fragment) {
 	e.wanted.add(packBucket(f.spans[0].blob.pack), f.append(record))
 }
 
-// outageAfter is how many packs in a row the target may fail to return in time, before an extraction
-// gives up the rest. That many downloads are under way together, so their waits do not add up. One pack
-// would not do, because a server may fail for only one object.
+// outageAfter is for how many packs in a row the target may fail as a whole, before an extraction
+// gives up the rest. That many downloads are under way together, so their waits do not add up.
 const outageAfter = windowBytes / format.PackBytes
 
 // writeData reads the packs that have wanted fragments. A fragment whose span cannot be used moves to
@@ -370,19 +369,19 @@ func (e *extraction) writeData(ctx context.Context) error {
 type withheld struct {
 	first    error
 	archived []string
-	inARow   int // of the last packs whose error means store.Again
+	inARow   int // of the last packs for which the target has failed as a whole
 }
 
 // note records the result of a download. err may be nil.
 func (w *withheld) note(name string, err error) {
 	w.first = cmp.Or(w.first, err)
-	switch store.Judge(err) {
-	case store.Again:
-		w.inARow++
-	case store.Archived:
+	if store.Judge(err) == store.Archived {
 		w.archived = append(w.archived, name)
-	default:
+	}
+	if err == nil || concernsOneObject(err) {
 		w.inARow = 0
+	} else {
+		w.inARow++
 	}
 }
 

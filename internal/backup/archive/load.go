@@ -55,6 +55,7 @@ func (a *Archive) candidates(ctx context.Context, at hlc.Timestamp) (found []*ch
 		return nil, err
 	}
 	var latest hlc.Timestamp
+	var doubt error // of a note that may reach the moment
 	for i, c := range chains {
 		end, err := c.end(ctx)
 		if isBeingDeleted(ctx, chains, i, err) {
@@ -65,7 +66,7 @@ func (a *Archive) candidates(ctx context.Context, at hlc.Timestamp) (found []*ch
 		// must not hide the latest moment of its successor, so for that question the chain ends
 		// where the successor begins.
 		isArchived := store.Judge(err) == store.Archived
-		if isUnusable(err) || isArchived {
+		if isUnusable(err) || concernsOneObject(err) {
 			err = nil
 			switch hasSuccessor := i+1 < len(chains); {
 			case isArchived && c.count == 1: // the first round has no cut
@@ -86,6 +87,9 @@ func (a *Archive) candidates(ctx context.Context, at hlc.Timestamp) (found []*ch
 			found = append(found, c)
 		}
 		latest = max(latest, end)
+		if c.note.unread >= max(at, 1) {
+			doubt = c.note.damage
+		}
 	}
 	target := a.Store.Location().Target
 	switch {
@@ -98,6 +102,8 @@ func (a *Archive) candidates(ctx context.Context, at hlc.Timestamp) (found []*ch
 	case latest == 0:
 		return nil, hint.Add(errs.New(errs.NotFound, "the first full backup at %s is not complete", target),
 			"wait for it with: dfs backup sync")
+	case len(found) == 0 && doubt != nil:
+		return nil, hint.Add(doubt, "try again later, or leave out --at for the moment %v", latest)
 	case len(found) == 0:
 		return nil, hint.Add(errs.New(errs.Future, "%v is not in the backup at %s, which ends at %v", at, target, latest),
 			"leave out --at for the latest moment")

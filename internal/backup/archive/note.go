@@ -16,6 +16,8 @@ type note struct {
 	rounds int
 	cut    hlc.Timestamp
 	damage error // why a later note could not be used, or nil
+	// unread is the cut in the name of the latest unreadable note, or 0. The chain may reach that far.
+	unread hlc.Timestamp
 	// archived is the name of the note if the note is archived. rounds and cut are then from that name.
 	archived string
 }
@@ -54,11 +56,15 @@ func (c *chain) readNote(ctx context.Context) (n note, gone error) {
 		case meaning == store.Gone:
 			gone = err
 			continue
-		case meaning == store.Damaged || meaning == store.Unreadable || errs.KindOf(err) == errs.NotSupported:
+		case meaning == store.Unreadable:
+			n.damage = err
+			n.unread = max(n.unread, cut)
+			continue
+		case meaning == store.Damaged || errs.KindOf(err) == errs.NotSupported:
 			n.damage = err
 			continue
 		case meaning == store.Archived:
-			return note{rounds: rounds, cut: cut, damage: n.damage, archived: o.Name}, nil
+			return note{rounds: rounds, cut: cut, damage: n.damage, unread: n.unread, archived: o.Name}, nil
 		}
 		n.rounds = rounds
 		n.cut = r.Cut

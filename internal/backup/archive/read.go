@@ -2,6 +2,7 @@ package archive
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -47,14 +48,22 @@ func read[T any](ctx context.Context, c *chain, name string, decode decoder[T]) 
 	}
 	v, err := readListed(ctx, c, o, decode)
 	if store.Judge(err) == store.Gone {
+		// A stale listing may still have a chain that has expired, so only a request by name shows
+		// that the chain stays.
+		if _, err := c.Store.Stat(ctx, c.witness); c.witness != "" && err == nil {
+			return none, errs.Wrap(errs.IO, store.ErrUnreadable, "%s is listed, but cannot be found", url)
+		}
 		return none, errs.Wrap(errs.Unavailable, errVanished, "%s is listed, but cannot be found", url)
 	}
 	return v, err
 }
 
 // find looks for an object by its name, with the evidence of store.Find.
-func (c *chain) find(ctx context.Context, name string) (_ store.Object, found bool, _ error) {
-	o, err := store.Find(ctx, c.Store, name)
+func (c *chain) find(ctx context.Context, name string) (o store.Object, found bool, _ error) {
+	err := c.ask(ctx, name, func(s store.Store) (err error) {
+		o, err = store.Find(ctx, s, name)
+		return err
+	})
 	if store.Judge(err) == store.Gone {
 		return o, false, nil
 	}
@@ -92,7 +101,7 @@ func readListed[T any](ctx context.Context, c *chain, o store.Object, decode dec
 	url := c.Store.Location().URL(o.Name)
 	var wrong []byte
 	for isFirst := true; ; isFirst = false {
-		object, err := c.Store.Read(ctx, o)
+		object, err := c.download(ctx, o)
 		if store.Judge(err) == store.Damaged {
 			return none, errs.New(errs.Corrupt, "%s is damaged: it is too large", url)
 		}
@@ -121,12 +130,7 @@ func readEither[T any](ctx context.Context, c *chain, name string, decode decode
 	names := format.Copies(name)
 	v, first := read(ctx, c, names[0], decode)
 	meaning := store.Judge(first)
-	switch {
-	case meaning == store.Again && !errors.Is(first, errVanished):
-		// A server may fail for only one object. But if all of the server is down, the reader has
-		// waited long enough.
-		c = c.withStore(store.WithPatience(c.Store, 0))
-	case !slices.Contains([]store.Meaning{store.Damaged, store.Unreadable, store.Archived}, meaning):
+	if !concernsOneObject(first) {
 		return v, first
 	}
 	v, second := read(ctx, c, names[1], decode)
@@ -144,17 +148,9 @@ func readEither[T any](ctx context.Context, c *chain, name string, decode decode
 	return v, second
 }
 
-// withStore returns a chain for reading that uses another Store for the same target.
-func (c *chain) withStore(s store.Store) *chain {
-	a := *c.Archive
-	a.Store = s
-	changed := *c
-	changed.Archive = &a
-	return &changed
-}
-
 // findUnlisted adds to c.objects the objects of some rounds that a stale listing has left out. It
-// stops at the first missing object of each run, which is all that a survey needs.
+// stops at the first missing object of each run, which is all that a survey needs. An object for
+// which the store gives no answer goes into c.unknown.
 func (c *chain) findUnlisted(ctx context.Context, rounds []format.Round) error {
 	var unlisted []format.Run
 	for _, r := range rounds {
@@ -164,36 +160,46 @@ func (c *chain) findUnlisted(ctx context.Context, rounds []format.Round) error {
 			}
 		}
 	}
-	get := func(ctx context.Context, i int) (added []store.Object, _ error) {
+	type finding struct {
+		store.Object
+		err error
+	}
+	get := func(ctx context.Context, i int) (findings []finding, _ error) {
 		for copies := range c.id.Objects(unlisted[i]) {
-			exists := false
+			mayExist := false
 			for _, name := range copies {
 				if _, listed := c.objects[name]; listed {
-					exists = true
+					mayExist = true
 					continue
 				}
 				o, found, err := c.find(ctx, name)
-				if err != nil {
+				if err != nil && !concernsOneObject(err) {
 					return nil, err
 				}
-				if found {
-					exists = true
-					added = append(added, o)
+				if found || err != nil {
+					mayExist = true
+					o.Name = name
+					findings = append(findings, finding{o, err})
 				}
 			}
-			if !exists {
+			if !mayExist {
 				break
 			}
 		}
-		return added, nil
+		return findings, nil
 	}
-	var added []store.Object
-	err := inOrder(ctx, len(unlisted), sameSize(roundSize), get, func(_ int, objects []store.Object) error {
-		added = append(added, objects...)
+	var all []finding
+	err := inOrder(ctx, len(unlisted), sameSize(roundSize), get, func(_ int, findings []finding) error {
+		all = append(all, findings...)
 		return nil
 	})
-	for _, o := range added {
-		c.objects[o.Name] = o
+	c.unknown = map[string]error{}
+	for _, f := range all {
+		if f.err != nil {
+			c.unknown[f.Name] = f.err
+		} else {
+			c.objects[f.Name] = f.Object
+		}
 	}
 	return err
 }
@@ -226,12 +232,27 @@ func (c *chain) findLaterRounds(ctx context.Context) error {
 // HasChain reports whether a store has any object of a chain. A stale listing cannot hide a chain
 // that has its first round, which is the first of its objects to be written.
 func HasChain(ctx context.Context, s store.Store, id format.Chain) (bool, error) {
-	has, err := store.Has(ctx, s, id.RoundName(0))
-	if has || err != nil {
-		return has, err
+	// This request saves the listing of a whole chain. It is not worth a wait.
+	if _, err := store.WithPatience(s, 0).Stat(ctx, id.RoundName(0)); err == nil {
+		return true, nil
 	}
-	objects, err := s.List(ctx, id.Prefix())
-	return len(objects) > 0, err
+	if objects, err := s.List(ctx, id.Prefix()); len(objects) > 0 || err != nil {
+		return len(objects) > 0, err
+	}
+	return HasEither(ctx, s, id.RoundName(0))
+}
+
+// HasEither reports whether a store has a copy of an object that is stored twice. It fails only if it
+// finds no copy.
+func HasEither(ctx context.Context, s store.Store, name string) (_ bool, failure error) {
+	for _, stored := range format.Copies(name) {
+		exists, err := store.Has(ctx, s, stored)
+		if exists {
+			return true, nil
+		}
+		failure = cmp.Or(failure, err)
+	}
+	return false, failure
 }
 
 // ListChains returns the chains of a store, the oldest first. known is a chain that the result must
@@ -269,8 +290,10 @@ func ListChains(ctx context.Context, s store.Store, known format.Chain) (found [
 }
 
 // findSuccessor returns the later chain that a chain names, if the store has that chain. Otherwise it returns 0.
+// The name is only a hint, so findSuccessor does without an object that it cannot read.
 func findSuccessor(ctx context.Context, s store.Store, id format.Chain) (format.Chain, error) {
-	text, err := s.Read(ctx, store.Object{Name: id.NextName()})
+	c := &chain{Archive: &Archive{Store: s}, id: id}
+	text, err := c.download(ctx, store.Object{Name: id.NextName()})
 	if store.Judge(err) == store.Again {
 		return 0, err
 	}

@@ -11,6 +11,7 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/api/mountcall"
+	"dfs/internal/backup/store"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
@@ -138,7 +139,7 @@ type lostExtent struct {
 func (r *restore) run(ctx context.Context) error {
 	packs, err := r.findNeeds(ctx, 0)
 	if err == nil {
-		err = checkThawed(ctx, r.Image, packs)
+		err = checkThawed(ctx, r.Image, packs, r.chain.progress)
 	}
 	if err == nil {
 		r.owner, err = r.chooseOwners(ctx, packs)
@@ -323,7 +324,21 @@ func (r *restore) importPacks(ctx context.Context, packs []int, pass int) error 
 			err = s.send(b)
 		}
 	}
-	return s.finish(err)
+	return s.finish(withWayOut(err))
+}
+
+// withWayOut adds a hint to the error of an unreadable pack. A restore cannot do without such a pack by
+// itself, because the cluster would lose for good the files that the pack may still have (BA6).
+func withWayOut(err error) error {
+	if store.Judge(err) != store.Unreadable {
+		return err
+	}
+	advice := cmp.Or(hint.Of(err), "try again later") + "; dfs backup get writes the files that do not need this object"
+	if store.MayBePermanent(err) {
+		advice = "try again later, or restore a moment from before the upload of this object; " +
+			"if the store can never return the object, delete it, and the restore lists its files as lost"
+	}
+	return hint.Add(err, "%s", advice)
 }
 
 // place returns where the data of a row is among the imported pieces. ok is false if it is missing.

@@ -54,16 +54,19 @@ func (a *Archive) thawError(names []string, allData bool) error {
 	return hint.Add(e, "%s", advice)
 }
 
+type progressFunc = func(activity string, done, total int64)
+
 // findArchived returns those of some objects that are archived. It leaves an object that is missing
-// or unreadable to the download.
-func (c *chain) findArchived(ctx context.Context, names []string) (archived []string, _ error) {
+// or unreadable to the download. progress is like Archive.Progress.
+func (c *chain) findArchived(ctx context.Context, names []string, progress progressFunc) (archived []string, _ error) {
 	if c.Store.Location().IsDir() {
 		return nil, nil
 	}
 	get := func(ctx context.Context, i int) (bool, error) {
 		o := c.objects[names[i]]
 		o.Name = names[i]
-		switch err := c.Store.Probe(ctx, o); store.Judge(err) {
+		err := c.ask(ctx, o.Name, func(s store.Store) error { return s.Probe(ctx, o) })
+		switch store.Judge(err) {
 		case store.Archived:
 			return true, nil
 		case store.Gone, store.Damaged, store.Unreadable:
@@ -72,7 +75,13 @@ func (c *chain) findArchived(ctx context.Context, names []string) (archived []st
 			return false, err
 		}
 	}
+	var done, total int64
+	for _, name := range names {
+		total += c.objects[name].Size
+	}
 	err := inOrder(ctx, len(names), sameSize(roundSize), get, func(i int, isArchived bool) error {
+		done += c.objects[names[i]].Size
+		progress("looking for archived objects", done, total)
 		if isArchived {
 			archived = append(archived, names[i])
 		}
@@ -82,12 +91,12 @@ func (c *chain) findArchived(ctx context.Context, names []string) (archived []st
 }
 
 // checkThawed fails with a ThawError if any of the packs with some numbers is archived.
-func checkThawed(ctx context.Context, im *Image, numbers []int) error {
+func checkThawed(ctx context.Context, im *Image, numbers []int, progress progressFunc) error {
 	names := make([]string, len(numbers))
 	for i, number := range numbers {
 		names[i] = im.packs[number]
 	}
-	archived, err := im.chain.findArchived(ctx, names)
+	archived, err := im.chain.findArchived(ctx, names, progress)
 	if err != nil {
 		return err
 	}
@@ -103,7 +112,7 @@ func (c *chain) allArchived(ctx context.Context) ([]string, error) {
 	if c.note.archived != "" {
 		names = append(names, c.note.archived)
 	}
-	return c.findArchived(ctx, names)
+	return c.findArchived(ctx, names, c.progress)
 }
 
 // listForThawing returns the ThawError for chains whose metadata is archived. cause is the error
@@ -157,7 +166,7 @@ func (r *thawReporter) report(ctx context.Context, f file, cause error, warn fun
 		numbers[fr.spans[0].blob.pack] = true
 		return true
 	})
-	err := checkThawed(ctx, r.im, slices.Collect(maps.Keys(numbers)))
+	err := checkThawed(ctx, r.im, slices.Collect(maps.Keys(numbers)), func(string, int64, int64) {})
 	switch {
 	case ctx.Err() != nil:
 		return

@@ -45,7 +45,8 @@ type Verification struct {
 // both.
 //
 // If an object is archived or unreadable, Verify checks the others, and returns the result together
-// with an error. That is a ThawError if any object is archived.
+// with an error. That is a ThawError if any object is archived. If the store fails as a whole, Verify
+// returns what it has found so far together with that error.
 func (a *Archive) Verify(ctx context.Context, current format.Chain, rounds int) (*Verification, error) {
 	chains, err := a.listChains(ctx, current)
 	if err == nil && rounds == 0 && len(chains) == 0 {
@@ -128,10 +129,10 @@ func (a *Archive) Verify(ctx context.Context, current format.Chain, rounds int) 
 			v.archived = append(v.archived, c.note.archived)
 		}
 	}
-	if err != nil {
+	if meaning := store.Judge(err); err != nil && meaning != store.Again && meaning != store.Denied {
 		return nil, err
 	}
-	return &v.Verification, cmp.Or(a.thawError(v.archived, false), v.unreadable)
+	return &v.Verification, cmp.Or(err, a.thawError(v.archived, false), v.unreadable)
 }
 
 type verifier struct {
@@ -140,12 +141,6 @@ type verifier struct {
 
 	archived   []string // the objects that could not be checked for that reason
 	unreadable error    // of the first object that could not be checked for another reason
-}
-
-// concernsOneObject reports whether the error of a read leaves the other objects readable.
-func concernsOneObject(err error) bool {
-	meaning := store.Judge(err)
-	return meaning == store.Damaged || meaning == store.Archived || meaning == store.Unreadable
 }
 
 // skips reports whether the error of a read means that the object could not be checked, and notes that.
@@ -215,10 +210,10 @@ func (v *verifier) verifyChain(ctx context.Context, c *chain, complete int) erro
 		for i, name := range format.Copies(c.id.RoundName(number)) {
 			if _, listed := c.objects[name]; !listed && i > 0 && number == c.count-1 && number >= complete {
 				_, found, err := c.find(ctx, name)
-				if err != nil {
+				if err != nil && !concernsOneObject(err) {
 					return err
 				}
-				if !found {
+				if err == nil && !found {
 					c.warn(errs.New(errs.NotFound, "%s is missing, as it is if the cluster has not finished that round",
 						c.Store.Location().URL(name)))
 					continue

@@ -36,7 +36,7 @@ func (c *chain) survey(rounds []format.Round) (s survey) {
 		for i := 0; i < len(r.Runs) && flaw == nil; i++ {
 			flaw = c.findFlaw(r.Runs[i])
 		}
-		if flaw != nil {
+		if store.Judge(flaw) == store.Damaged {
 			inARow++
 		} else if slices.ContainsFunc(r.Runs, func(run format.Run) bool { return run.Packs > 0 }) {
 			inARow = 0
@@ -54,17 +54,20 @@ func (c *chain) survey(rounds []format.Round) (s survey) {
 }
 
 // findFlaw fails with errs.Corrupt unless the listing has all packs of a run and a copy of each part, at full length.
+// If the store does not say whether it has such an object, findFlaw fails with the store's error.
 func (c *chain) findFlaw(run format.Run) error {
 	var bytes int64
 	for copies := range c.id.Objects(run) {
 		var size int64
+		var doubt error
 		for _, name := range copies {
+			doubt = cmp.Or(doubt, c.unknown[name])
 			if !c.damaged[name] {
 				size = max(size, c.objects[name].Size)
 			}
 		}
 		if size == 0 {
-			return errs.New(errs.Corrupt, "%s is missing", c.Store.Location().URL(copies[0]))
+			return cmp.Or(doubt, errs.New(errs.Corrupt, "%s is missing", c.Store.Location().URL(copies[0])))
 		}
 		bytes += size * int64(len(copies))
 	}

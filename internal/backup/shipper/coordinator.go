@@ -124,8 +124,14 @@ func (s *Shipper) advance(ctx context.Context, v *view, seen *Chain) error {
 // format.Chain.NextName. A failure must not hold up the backup, because the object is only a hint.
 func (s *Shipper) linkPredecessor(ctx context.Context, state *State, id format.Chain) {
 	target, err := s.target(state)
-	if current := state.Chains[0].ID; err == nil && current != id {
-		_ = target.Create(ctx, current.NextName(), []byte(id.String()), nil)
+	current := state.Chains[0].ID
+	if err != nil || current == id {
+		return
+	}
+	link := func() error { return target.Create(ctx, current.NextName(), []byte(id.String()), nil) }
+	// The object may name an earlier successor that the cluster has given up.
+	if errs.KindOf(link()) == errs.Exists && target.Delete(ctx, current.NextName()) == nil {
+		_ = link()
 	}
 }
 
@@ -168,7 +174,7 @@ func (s *Shipper) checkChain(ctx context.Context, state *State, c *Chain) error 
 	}
 	last := c.ID.RoundName(c.Rounds - 1)
 	for _, name := range []string{c.ID.RoundName(0), last} {
-		exists, err := hasEither(ctx, target, name)
+		exists, err := archive.HasEither(ctx, target, name)
 		if err != nil {
 			return err
 		}
@@ -179,22 +185,22 @@ func (s *Shipper) checkChain(ctx context.Context, state *State, c *Chain) error 
 			return cmp.Or(s.checkTarget(ctx, state), lost)
 		}
 	}
-	_, err = findRound(ctx, target, last, c.Digest)
-	if meaning := store.Judge(err); meaning == store.Archived || meaning == store.Unreadable {
-		return nil
-	}
-	return err
+	return checkRound(ctx, target, last, c.Digest)
 }
 
-// hasEither reports whether a store has a copy of an object that is stored twice.
-func hasEither(ctx context.Context, target store.Store, name string) (exists bool, err error) {
+// checkRound fails with errOtherCluster if the first readable copy of a round has another digest. It
+// fails with the store's error only if the store gives no answer for either copy.
+func checkRound(ctx context.Context, target store.Store, name, digest string) (failure error) {
 	for _, stored := range format.Copies(name) {
-		exists, err = store.Has(ctx, target, stored)
-		if exists || err != nil {
-			break
+		found, err := findRound(ctx, target, stored, digest)
+		switch meaning := store.Judge(err); {
+		case found && err == nil, errors.Is(err, errOtherCluster):
+			return err
+		case meaning != store.Archived && meaning != store.Unreadable:
+			failure = cmp.Or(failure, err)
 		}
 	}
-	return exists, err
+	return failure
 }
 
 // writeRound stores a round under each of names. Finding an identical round there is no error: an

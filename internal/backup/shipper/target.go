@@ -76,10 +76,17 @@ func (s *Shipper) createDescriptor(ctx context.Context, target store.Store) (d f
 }
 
 // repairDescriptor replaces the copies of a descriptor that are missing or damaged, as far as object lock allows.
+// It leaves a copy for which the store gives no answer, and fails if that holds for both.
 func repairDescriptor(ctx context.Context, target store.Store, d format.Descriptor) error {
 	want := d.Encode()
+	var unanswered error
 	for _, name := range format.Copies(format.DescriptorName) {
 		object, err := target.Read(ctx, store.Object{Name: name})
+		if store.Judge(err) == store.Denied { // which may be the answer for a missing object; see store.Find
+			if _, absence := store.Find(ctx, target, name); store.Judge(absence) == store.Gone {
+				err = absence
+			}
+		}
 		switch meaning := store.Judge(err); {
 		case meaning == store.OK && bytes.Equal(object, want), meaning == store.Archived:
 			continue
@@ -89,6 +96,9 @@ func repairDescriptor(ctx context.Context, target store.Store, d format.Descript
 			// If the damaged copy cannot be deleted, the other copy serves, and dfs backup verify
 			// reports the damage.
 			_ = target.Delete(ctx, name)
+		case meaning != store.Gone && unanswered == nil:
+			unanswered = err
+			continue
 		case meaning != store.Gone:
 			return err
 		}
@@ -142,11 +152,11 @@ func readDescriptor(ctx context.Context, target store.Store) (d format.Descripto
 		if store.Judge(err) == store.Gone {
 			continue
 		}
-		if err != nil {
-			return d, "", err
-		}
 		url = target.Location().URL(name)
-		object, err := target.Read(ctx, o)
+		var object []byte
+		if err == nil {
+			object, err = target.Read(ctx, o)
+		}
 		if err == nil {
 			d, err = format.DecodeDescriptor(object)
 			if err == nil {

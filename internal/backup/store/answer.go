@@ -26,7 +26,7 @@ const (
 	OK Meaning = iota
 	// Again means that the store is busy or out of reach, or that its reply was incomplete. The
 	// store has repeated the request for as long as its Policy allows. The error says nothing about
-	// the object.
+	// the object. A caller that finds the store working otherwise passes the error to OfOneObject.
 	Again
 	// Gone means that the store has no such object. Only Find has enough evidence for a report.
 	Gone
@@ -51,13 +51,43 @@ var (
 	ErrArchived = errs.New(errs.IO, "the object is archived, and must be thawed first")
 	// ErrUnreadable is in the error of a Read that means Unreadable.
 	ErrUnreadable = errs.New(errs.IO, "the store cannot read the object")
+	// ErrInternal is in the error of a request to which the server has answered that it has failed
+	// itself, and not that it is busy.
+	ErrInternal = errs.New(errs.Unavailable, "internal error of the server")
 )
+
+// A marked is an error for which errors.Is also finds a mark. The mark changes neither text nor kind.
+type marked struct {
+	error
+	mark error
+}
+
+func (m marked) Unwrap() error { return m.error }
+
+func (m marked) Is(target error) bool { return target == m.mark }
+
+// OfOneObject makes an error mean Unreadable. The caller must have seen the store answer for another
+// object. The result keeps the text and the kind of err.
+func OfOneObject(err error) error {
+	if Judge(err) == Again {
+		err = hint.Add(err, "the target answers for other objects; try again later")
+	}
+	return marked{err, ErrUnreadable}
+}
+
+// MayBePermanent reports whether an error that means Unreadable shows a fault of the store. It is
+// false for throttling and for a denial, which are no reason to give an object up.
+func MayBePermanent(err error) bool {
+	return errs.KindOf(err) == errs.IO || errors.Is(err, ErrInternal)
+}
 
 // Judge returns the meaning of an error from a Store, or from the decoding of an object.
 func Judge(err error) Meaning {
 	switch kind := errs.KindOf(err); {
 	case kind == errs.OK:
 		return OK
+	case errors.Is(err, ErrUnreadable):
+		return Unreadable
 	case kind == errs.Unavailable:
 		return Again
 	case kind == errs.NotFound && !errors.Is(err, ErrNoStore) && !errors.Is(err, ErrNoMarker):
@@ -68,8 +98,6 @@ func Judge(err error) Meaning {
 		return Denied
 	case errors.Is(err, ErrArchived):
 		return Archived
-	case errors.Is(err, ErrUnreadable):
-		return Unreadable
 	}
 	return Other
 }
@@ -157,7 +185,11 @@ func (b *bucket) classifyS3(s *session, err error) error {
 	case r.StatusCode == 0 || r.StatusCode >= 500 || r.StatusCode == http.StatusTooManyRequests ||
 		r.StatusCode == http.StatusRequestTimeout || r.StatusCode == statusClientClosed ||
 		slices.Contains(temporaryCodes, r.Code):
-		return fail(errs.Unavailable, "check the server %s, and the network to it", b.server)
+		err := fail(errs.Unavailable, "check the server %s, and the network to it", b.server)
+		if r.StatusCode == http.StatusInternalServerError && !slices.Contains(temporaryCodes, r.Code) {
+			return marked{err, ErrInternal}
+		}
+		return err
 	case r.StatusCode == http.StatusForbidden || r.StatusCode == http.StatusUnauthorized ||
 		r.Code == "ExpiredToken" || r.Code == "InvalidToken" || r.Code == "InvalidTokenId":
 		return fail(errs.AccessDenied, "check the AWS credentials, and what they may do in the bucket %s", b.name)

@@ -73,6 +73,9 @@ func TestMeaningOfAnswers(t *testing.T) {
 		"403 SlowDown":           store.Again,
 		"400 Throttling":         store.Again,
 		"429 ":                   store.Again,
+		"500 InternalError":      store.Again,
+		"500 SlowDown":           store.Again,
+		"503 SlowDownRead":       store.Again,
 		"502 ":                   store.Again,
 		"400 Unheard":            store.Unreadable,
 		"410 ":                   store.Unreadable,
@@ -88,6 +91,9 @@ func TestMeaningOfAnswers(t *testing.T) {
 		}))
 		if got := store.Judge(err); got != want {
 			t.Errorf("%s means %v, want %v: %v", answer, got, want, err)
+		}
+		if want == store.Again && store.MayBePermanent(store.OfOneObject(err)) != (answer == "500 InternalError") {
+			t.Errorf("MayBePermanent is wrong for %s", answer)
 		}
 	}
 	for _, body := range []string{"", "<html></html>", "<Error><Code>InternalError</Code></Error>", "<ListVersionsResult>"} {
