@@ -77,7 +77,7 @@ var backups = []mutant{
 	one("a reader mixes the rounds of two clusters", "./internal/backup TestCopyReplacesRound", archive+"archive.go",
 		"if before.Matches(r.Previous) {", "if true {"),
 	one("a store takes a cut reply for the object", "./internal/backup/store TestCutReplyIsRepeated",
-		"internal/backup/store/bucket.go", "info.Size >= 0 && info.Size != length", "info.Size < 0"),
+		"internal/backup/store/bucket.go", "current.Size >= 0 && current.Size != length", "current.Size < 0"),
 	one("a store ignores Retry-After", "./internal/backup/store TestRetryAfter",
 		"internal/backup/store/policy.go", "min(timed.retryAfter, maxRetryAfter) + ", ""),
 
