@@ -273,7 +273,9 @@ func TestViewOfArchivedFile(t *testing.T) {
 			_, err := view.ReadFile(t.Context(), m.files()[name].ino, view.At, 0, make([]byte, length))
 			return err
 		}
-		if read(1) == nil || read(1) == nil || len(warnings) != 1 || m.thaw(s, warnings[0]) != 3 {
+		first := read(1)
+		second := read(1)
+		if first == nil || second == nil || len(warnings) != 1 || m.thaw(s, warnings[0]) != 3 {
 			t.Fatalf("the warnings are %v", warnings)
 		}
 		m.must(read(300))

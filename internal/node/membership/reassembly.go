@@ -50,7 +50,11 @@ func (m *Manager) Reassemble(former datadir.Label, open func() bool) {
 //
 // A node that joined during a forced recovery would not know of that recovery. It could get an ID that the
 // registry has forgotten, plan with a layout that is out of date, and serve clients too early.
-func (m *Manager) RefuseWhile(recovering func() bool) { m.admission.recovering = recovering }
+func (m *Manager) RefuseWhile(recovering func() bool) {
+	if !m.standalone() {
+		m.admission.recovering = recovering
+	}
+}
 
 // ReserveIDs keeps new nodes from getting the IDs up to last. It needs a quorum.
 func (m *Manager) ReserveIDs(ctx context.Context, last ids.NodeID) error {
