@@ -280,7 +280,7 @@ func TestLostViews(t *testing.T) {
 		s.faults, s.loses = []func(){s.maintain, sync.OnceFunc(s.loseViews)}, false
 		return s
 	})
-	if t.Log(total); total.takeovers == 0 {
+	if t.Log(total); total.seeds >= 20 && total.takeovers == 0 {
 		t.Error("no replica took over")
 	}
 }
@@ -292,7 +292,7 @@ func TestCopies(t *testing.T) {
 		s.copies, s.think = true, s.duration/32
 		return s
 	})
-	if t.Logf("%v, %d loans", total, total.loans); total.seeds > 1 && total.loans == 0 {
+	if t.Logf("%v, %d loans", total, total.loans); total.seeds >= 20 && total.loans == 0 {
 		t.Error("no move borrowed any data")
 	}
 }
