@@ -71,6 +71,7 @@ func newRewindScenario(seed uint64) *scenario {
 		s.loses = false
 		*nodes = 5
 		p.replicas = 7
+		p.importBytes = 8192 // the workers write until the first move is over, and could outrun a slower one
 	}).useStriping()
 	s.aimed = false
 	const victim = group.First + 1
