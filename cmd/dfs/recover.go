@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -101,10 +102,9 @@ func newNodeRecover(e *env) *cobra.Command {
 func (e *env) recoverQuorum(ctx context.Context, f recoverFlags) error {
 	var approved bool
 	r, err := datadir.Recover(f.Data, f.lost, func(r datadir.Recovered) (_ bool, err error) {
-		if len(r.Gone) > 0 && !f.force {
-			return false, hint.Add(errs.New(errs.Invalid, "all copies of some files are lost with %s", ids.Names(r.Lost)),
-				"start one of these if it is not lost after all, or restore a backup into a new cluster; "+
-					"to give those files up and keep the others, add --force, first with --dry-run")
+		if err := checkCopies(r); err != nil && !f.force {
+			return false, hint.Add(err, "%s; to give those files up and keep the others, add --force, first with --dry-run",
+				cmp.Or(hint.Of(err), "this is the last replica of some files"))
 		}
 		approved, err = e.approveNamed(ctx, f.discard, func() (string, error) { return recoveryEffect(r), nil })
 		return approved, err
@@ -113,6 +113,16 @@ func (e *env) recoverQuorum(ctx context.Context, f recoverFlags) error {
 		e.reportRecovery(r, f.Data)
 	}
 	return err
+}
+
+// checkCopies fails if the survivors may have no usable copy of some files.
+func checkCopies(r datadir.Recovered) error {
+	if r.LastUnusable != nil || len(r.Gone) == 0 {
+		return r.LastUnusable
+	}
+	err := errs.New(errs.Invalid, "as far as node %d knows, all copies of some files are lost with %s",
+		r.Node, ids.Names(r.Holders))
+	return hint.Add(err, "start one of these if it is not lost after all, or restore a backup into a new cluster")
 }
 
 // recoverFromDisks creates the first node of a cluster from the disks of a former one. With resume, the data directory
@@ -244,7 +254,8 @@ func recoveryEffect(r datadir.Recovered) string {
 // recoveredGroups says how the groups of the lost nodes continue, as far as a stopped node can tell.
 func recoveredGroups(r datadir.Recovered) (lines []string) {
 	for _, g := range r.Gone {
-		lines = append(lines, fmt.Sprintf("group %d has no replica left, so its files are lost", g))
+		lines = append(lines, fmt.Sprintf("group %d has no replica left that node %d knows of; "+
+			"its files are lost unless a survivor has got one since", g, r.Node))
 	}
 	for _, g := range r.Stale {
 		lines = append(lines, fmt.Sprintf("group %d has only replicas that are out of date", g))
@@ -285,6 +296,9 @@ func (e *env) reportRecovery(r datadir.Recovered, data string) {
 		e.say("run this on all of %s before you start any", ids.Names(r.Remaining))
 	}
 	e.say("start it with: %s", systemd.Local.Start(data))
+	if r.LastUnusable != nil {
+		e.say("it then waits for the replica that it cannot use; to give that up: dfs disk remove DIRECTORY --force")
+	}
 	if r.Quorum {
 		e.say("it then removes %s from the cluster", ids.Names(r.Lost))
 	}

@@ -88,15 +88,15 @@ func (t Trust) endorses(c *Charter, self ids.NodeID) bool {
 
 // Follow returns what to trust after reading charters, which are in ascending order and may come from
 // anybody. It also returns those up to the last one that it believes, or nil if it believes none. self
-// is the caller's ID if it is a node. vouched, unless it is zero, is an authority that needs no
-// endorsements because the operator has named it.
-func (t Trust) Follow(charters []Charter, self ids.NodeID, vouched Fingerprint) (_ Trust, believed []Charter) {
+// is the caller's ID if it is a node. The authorities in vouched need no endorsements, because the operator
+// has named them or the caller has believed them before.
+func (t Trust) Follow(charters []Charter, self ids.NodeID, vouched ...Fingerprint) (_ Trust, believed []Charter) {
 	for i := range charters[:min(len(charters), maxCharters)] {
 		c := &charters[i]
 		if c.Generation <= t.Generation {
 			continue
 		}
-		if a, ok := c.authority(); ok && (a.Fingerprint() == vouched || t.endorses(c, self)) {
+		if a, ok := c.authority(); ok && (slices.Contains(vouched, a.Fingerprint()) || t.endorses(c, self)) {
 			t = Trust{Authority: a.Fingerprint(), Generation: c.Generation}
 			believed = charters[:i+1]
 			for _, node := range slices.Sorted(maps.Keys(c.Keys)) {

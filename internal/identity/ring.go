@@ -93,17 +93,20 @@ func (r *Ring) Generation() int {
 // that key may be lost in between. The node would then refuse every link for ever, so it forgets the charters whose
 // keys it cannot get by itself.
 //
-// Another survivor may have those keys, and the ring no longer names the nodes that have endorsed them. So believed is
-// the authority of the last forgotten charter, which the node may follow again without endorsements. It is zero if
-// the node forgets nothing.
-func (r *Ring) Reachable(node ids.NodeID, generation int) (_ *Ring, believed Fingerprint) {
+// Another survivor may have those keys, and the ring no longer names the nodes that have endorsed them. So believed has
+// the authorities of the forgotten charters, which the node may follow again without endorsements.
+func (r *Ring) Reachable(node ids.NodeID, generation int) (_ *Ring, believed []Fingerprint) {
 	if r.Generation() <= generation || r.Nodes[node].Sealed != nil {
-		return r, believed
+		return r, nil
 	}
-	if a, ok := r.Charter().authority(); ok {
-		believed = a.Fingerprint()
+	var charters []Charter
+	for _, c := range r.Charters {
+		if c.Generation <= generation {
+			charters = append(charters, c)
+		} else if a, ok := c.authority(); ok {
+			believed = append(believed, a.Fingerprint())
+		}
 	}
-	charters := slices.DeleteFunc(slices.Clone(r.Charters), func(c Charter) bool { return c.Generation > generation })
 	if len(charters) == 0 {
 		return new(Ring), believed
 	}

@@ -269,7 +269,7 @@ func TestFollow(t *testing.T) {
 		alone.settle()
 		alone.rotate()
 		for _, self := range []ids.NodeID{0, 2} {
-			if _, believed := known.Follow(alone.ring.Charters, self, Fingerprint{}); believed != nil {
+			if _, believed := known.Follow(alone.ring.Charters, self); believed != nil {
 				t.Errorf("%d nodes: party %d follows the thief", nodes, self)
 			}
 		}
@@ -282,10 +282,10 @@ func TestFollow(t *testing.T) {
 		s.rotate(2)
 		want := s.disks[1].authority.Fingerprint()
 		mixed := slices.Concat(alone.ring.Charters, s.ring.Charters)
-		if got, _ := known.Follow(mixed, 0, Fingerprint{}); got.Authority != want {
+		if got, _ := known.Follow(mixed, 0); got.Authority != want {
 			t.Errorf("%d nodes: the client is at generation %d", nodes, got.Generation)
 		}
-		if _, believed := s.trust().Follow(s.ring.Charters[:1], 0, Fingerprint{}); believed != nil {
+		if _, believed := s.trust().Follow(s.ring.Charters[:1], 0); believed != nil {
 			t.Errorf("%d nodes: the client goes back", nodes)
 		}
 
@@ -309,7 +309,7 @@ func FuzzFollow(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text []byte) {
 		var reply InquiryReply
 		_ = json.Unmarshal(text, &reply)
-		if _, believed := s.trust().Follow(reply.Charters, 0, Fingerprint{}); believed != nil {
+		if _, believed := s.trust().Follow(reply.Charters, 0); believed != nil {
 			t.Error("a charter of another cluster is believed")
 		}
 		for _, c := range reply.Charters {
@@ -342,8 +342,10 @@ func TestKeyIsLost(t *testing.T) {
 		t.Errorf("a node with the first authority continues with generation %d", first.Generation())
 	}
 	known := Trust{Generation: first.Generation(), Witnesses: first.Witnesses()}
-	if got, _ := known.Follow(s.ring.Charters, 3, believed); got.Generation != 3 {
-		t.Errorf("beside a survivor with the latest keys, that node follows only to generation %d", got.Generation)
+	for generation := 2; generation <= 3; generation++ {
+		if got, _ := known.Follow(s.ring.Charters[:generation-1], 3, believed...); got.Generation != generation {
+			t.Errorf("beside a survivor with authority %d, that node follows to generation %d", generation, got.Generation)
+		}
 	}
 	if got, _ := heard.Reachable(1, 3); got != heard {
 		t.Errorf("a node with the latest authority continues with the ring %+v", got)

@@ -18,6 +18,7 @@ import (
 	"dfs/internal/cli/devcluster"
 	"dfs/internal/leaf/ids"
 	"dfs/tests/loopdisk"
+	"dfs/tests/reboot"
 	"dfs/tests/testenv"
 )
 
@@ -384,6 +385,45 @@ func TestDisksMissingAtBoot(t *testing.T) {
 	s.restart(1)
 	s.awaitEvacuation(missing[0])
 	s.checkFiles()
+}
+
+// The only survivor of a cluster has lost one of its disks too. The operator gives up the files of that disk, and
+// keeps the others.
+func TestSurvivorLacksDisk(t *testing.T) {
+	s := startShelves(t, 3, 2, false)
+	names := s.diskOf(1, s.group(true).Group)
+	var dead *loopdisk.Disk
+	for _, g := range s.wholeStatus().Groups {
+		if g.HasFiles() && s.diskOf(1, g.Group) != names {
+			dead = s.diskOf(1, g.Group)
+		}
+	}
+	s.kill(1, 2, 3, 4)
+	s.must(dead.Unmount())
+	if out, err := s.try(1, "node", "recover", "--lost", "2,3"); err == nil || !strings.Contains(out, "add --force") {
+		t.Fatalf("without --force: %v: %s", err, out)
+	}
+	s.dfs(1, "node", "recover", "--lost", "2,3", "--force")
+	reboot.Machine(s.Nodes[0].Config.Data)
+	served := make(chan error, 1)
+	go func() {
+		_, err := s.Start(t.Context(), s.program, s.Nodes[:1])
+		served <- err
+	}()
+	s.awaitVerdict("unavailable", dead)
+	s.dfs(1, "disk", "remove", dead.Path, "--force")
+	s.must(<-served)
+	const compare = `cd "$1"; md5sum * >"$2" 2>/dev/null || :; "$0" lost | grep -v '^ ' | wc -l; cat "$2"`
+	out := s.shell(compare, s.program, s.path(1, "kept"), filepath.Join(t.TempDir(), "sums"))
+	lost, intact, _ := strings.Cut(out, "\n")
+	for line := range strings.Lines(intact) {
+		if !strings.Contains(s.sums, line) {
+			t.Errorf("a file has changed: %s", line)
+		}
+	}
+	if count := strings.Count(intact, "\n"); count%48 == 0 || lost != fmt.Sprint(48-count) {
+		t.Errorf("of 48 files, %d are intact, and %s are listed as lost", count, lost)
+	}
 }
 
 // FT1: a disk that is restored from a snapshot does not take over its group, which would make the other replicas

@@ -282,6 +282,9 @@ func TestLastSurvivor(t *testing.T) {
 	three := fmt.Sprintf("%d,%d,%d", lost[0], lost[1], lost[2])
 	four := fmt.Sprintf("%s,%d", three, lost[3])
 	c.shell(command, c.program, data, three, "--force")
+	if out := c.shell("! "+command, c.program, data, three+",44", "--force"); !strings.Contains(out, "no node 44") {
+		t.Fatalf("with a mistyped node: %s", out)
+	}
 	if out := c.shell("! "+command, c.program, data, four, ""); !strings.Contains(out, "add --force") {
 		t.Fatalf("without --force: %s", out)
 	}

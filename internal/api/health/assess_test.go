@@ -172,6 +172,11 @@ func TestAssess(t *testing.T) {
 			st.Groups[2].Members, st.Groups[2].Unavailable = nil, true
 		}, "unavailable 1m0s group-down node-down node-down", "group 2 does not answer, so calls on its files wait",
 			"Start node 4 (h4), node 5 (h5)"},
+		"a group still names nodes that a forced recovery has removed": {func(st *control.Status) {
+			st.Groups[2].Nodes = []ids.NodeID{3, 8, 9}
+			st.Groups[2].Unavailable = true
+		}, "unavailable group-down", "group 2 does not answer, so calls on its files wait",
+			"see dfs status on node 3 (h3)."},
 		"no quorum": {func(st *control.Status) {
 			for _, id := range []ids.NodeID{3, 4, 5} {
 				leave(st, id, 1, false)

@@ -231,7 +231,10 @@ func (c cluster) explainGroupDown(f control.Fault) (summary, next string) {
 		files = "all files"
 	}
 	summary = fmt.Sprintf("group %d does not answer, so calls on %s wait", g.Group, files)
-	switch down := c.down(g.Nodes); {
+	nodes := slices.DeleteFunc(slices.Clone(g.Nodes), func(id ids.NodeID) bool { // a forced recovery has removed those
+		return !slices.ContainsFunc(c.Nodes, func(n control.Node) bool { return n.Node == id })
+	})
+	switch down := c.down(nodes); {
 	case !c.hasView():
 		return summary, "It returns with the quorum."
 	case len(g.Members) == 0 && c.brokenDisks(g.Group) != "":
@@ -239,7 +242,7 @@ func (c cluster) explainGroupDown(f control.Fault) (summary, next string) {
 			c.brokenDisks(g.Group) + "."
 	case len(g.Members) > 0 || len(down) == 0:
 		return summary, "It returns once a replica has recovered or taken over. If not, see dfs status on " +
-			c.names(g.Nodes) + "."
+			c.names(nodes) + "."
 	default:
 		return summary, "It returns with a replica that has its last changes. Start " + c.names(down) + "."
 	}

@@ -136,7 +136,7 @@ func (d *Dialer) inquire(ctx context.Context, address string) ([]identity.Charte
 	}
 	reply, err := clientlink.Inquire(ctx, nc, identity.Inquiry{})
 	_ = d.trust.update(func(t identity.Trust) identity.Trust { // the next Learn saves it again
-		t, _ = t.Follow(reply.Charters, 0, identity.Fingerprint{})
+		t, _ = t.Follow(reply.Charters, 0)
 		return t
 	})
 	return reply.Charters, err

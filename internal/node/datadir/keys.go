@@ -1,7 +1,6 @@
 package datadir
 
 import (
-	"cmp"
 	"crypto/ed25519"
 	"crypto/x509"
 	"encoding/json"
@@ -110,13 +109,13 @@ type KeyState struct {
 	Ring  *identity.Ring `json:"ring"` // as last seen, for the times without a quorum; never nil
 	Spare identity.Spare `json:"spare,omitzero"`
 	// Believed is the result of identity.Ring.Reachable, until the node has stored another ring.
-	Believed identity.Fingerprint `json:"believed,omitzero"`
+	Believed []identity.Fingerprint `json:"believed,omitempty"`
 }
 
 // Recovered returns the state with which a node continues after a forced recovery; see identity.Ring.Reachable.
 func (s KeyState) Recovered(node ids.NodeID, generation int) KeyState {
 	ring, believed := s.Ring.Reachable(node, generation)
-	return KeyState{Ring: ring, Spare: s.Spare, Believed: cmp.Or(believed, s.Believed)}
+	return KeyState{Ring: ring, Spare: s.Spare, Believed: append(believed, s.Believed...)}
 }
 
 // keyFile is the content of the file ringName.

@@ -24,7 +24,8 @@ type Recovered struct {
 	Lost      []ids.NodeID
 	Remaining []ids.NodeID // the new configuration
 	Stale     []ids.Group  // groups that have lost all up-to-date replicas, and with them recent changes
-	Gone      []ids.Group  // groups that have lost all replicas, and with them their files
+	Gone      []ids.Group  // groups that have lost all replicas of which this node's registry knows
+	Holders   []ids.NodeID // the nodes that had the replicas of Gone
 	Quorum    bool         // the configuration is unchanged until the node has started, and removes Lost
 	// Replicas are this node's replicas of the groups that have lost some. A node that was down does not
 	// know whether they are up to date.
@@ -34,6 +35,9 @@ type Recovered struct {
 	Unreadable []ids.Group
 	// Strangers have joined after this node dropped out of the root group. The recovery takes them for lost.
 	Strangers []ids.NodeID
+	// LastUnusable, unless it is nil, says why this node cannot use its replica of some files, which is the last one.
+	// The recovery then waits until the operator brings the replica back, or gives up its disk.
+	LastUnusable error
 }
 
 // A RecoveredReplica may continue its group if no other current replica remains.
@@ -50,7 +54,7 @@ type RecoveredReplica struct {
 // If the remaining nodes are a quorum, Recover leaves the removal to them: see Dir.Forced. Otherwise
 // it changes the node's view state by force. It fails with errs.Invalid if
 // there is nothing to do, or if the cluster would continue without any replica of the namespace. It fails with
-// errs.Corrupt if this node has the last replica of a shard, and has lost its log.
+// errs.Corrupt if this node has the last replica of the namespace, and has lost its log.
 //
 // Recover first passes its result to approve, and changes nothing unless that returns true. If it is
 // interrupted after that, it must be repeated with at least the same lost nodes.
@@ -78,10 +82,7 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 	if len(without(begun, lost)) > 0 {
 		return r, d.checkNotRecovering()
 	}
-	further := without(lost, begun) // the view may lack begun already
-	if node.mustAmend() {           // and so it lacks the nodes of an earlier call
-		further = slices.DeleteFunc(further, func(n ids.NodeID) bool { return !v.Configured(n) })
-	}
+	further := without(lost, slices.Concat(begun, node.GivenUp)) // the view may lack those already
 	if err := i.id.checkRecoverable(v, further); err != nil {
 		return r, err
 	}
@@ -93,17 +94,27 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 	r = Recovered{Node: i.id.Node, Lost: lost}
 	r.Remaining = without(v.NodeIDs(), lost)
 	r.Quorum = len(r.Remaining) >= v.Quorum() && len(begun) == 0 && !node.mustAmend() // V10
-	i.examineReplicas(&r, v, layout, records)
+	i.examineReplicas(&r, slices.Concat(v.NodeIDs(), node.GivenUp), layout, records)
 	r.Stale, r.Gone, err = i.id.CheckData(v, lost, layout, records)
 	if r.Quorum && (err != nil || len(r.Gone) > 0 || len(r.Stale)+len(r.Replicas) == 0) {
 		err := errs.New(errs.Invalid, "a quorum remains: %s", ids.Names(r.Remaining))
 		return r, hint.Add(err, "start them, and then: dfs node remove ID")
 	}
-	if err == nil {
-		err = i.checkLastReplicas(r, layout, records)
-	}
 	if err != nil {
 		return r, err
+	}
+	for _, g := range r.Gone {
+		r.Holders = append(r.Holders, without(records[g].Holders(), r.Holders)...)
+	}
+	slices.Sort(r.Holders)
+	if err := i.checkLastReplica(r, layout.OwnerOf(ids.Namespace), records); err != nil {
+		return r, err
+	}
+	for _, g := range slices.Compact(slices.Sorted(slices.Values(layout.Owner))) {
+		r.LastUnusable = cmp.Or(r.LastUnusable, i.checkLastReplica(r, g, records))
+	}
+	if r.Quorum && r.LastUnusable != nil { // dfs node remove --force needs no recovery
+		return r, r.LastUnusable
 	}
 	if ok, err := approve(r); !ok {
 		return r, err
@@ -122,6 +133,7 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 		s.Recovering = lost
 		s.Missed = missed
 		s.Amended = false
+		s.GivenUp = slices.Concat(s.GivenUp, without(lost, s.GivenUp))
 	})
 	if err != nil {
 		return r, err
@@ -268,6 +280,7 @@ func (d *Dir) ClearRecovered() error {
 	return d.nodeFile().update(func(s *nodeState) {
 		s.Missed = nil
 		s.Amended = false
+		s.GivenUp = nil
 	})
 }
 
@@ -311,37 +324,32 @@ func (id Identity) CheckData(
 	return stale, gone, nil
 }
 
-// checkLastReplicas fails if some files would remain only on this node, and its replica of them has no
-// usable log.
-func (i *Inspection) checkLastReplicas(
-	r Recovered, layout placement.Layout, records map[ids.Group]arbiter.Record,
-) error {
+// checkLastReplica fails if a group would remain only on this node, and its replica there has no usable log.
+func (i *Inspection) checkLastReplica(r Recovered, g ids.Group, records map[ids.Group]arbiter.Record) error {
 	isOther := func(n ids.NodeID) bool { return n != r.Node && slices.Contains(r.Remaining, n) }
-	for _, g := range layout.Groups {
-		if !slices.Contains(layout.Owner, g.ID) || slices.Contains(r.Gone, g.ID) ||
-			slices.ContainsFunc(records[g.ID].Holders(), isOther) {
-			continue
-		}
-		replica := &Inspection{id: i.id, dir: Dir{Path: i.disks.path(g.ID), Group: g.ID}}
-		if found, err := replica.dir.hasSegments(); !found {
-			return cmp.Or(err, replica.dir.LogLostError(r.Node))
-		}
-		if err := replica.openLog(false); err != nil {
-			return err
-		}
-		last, _ := replica.vlog.Last()
-		state, _, _ := replica.dir.loadView()
-		rebuilding := state.View.ID == 0 && exists(replica.dir.Path, asideName) // in a new epoch, it has no marker
-		if err := replica.vlog.Close(); err != nil || last == 0 || rebuilding || replica.dir.HasLostLog() {
-			return cmp.Or(err, replica.dir.LogLostError(r.Node))
-		}
+	if slices.Contains(r.Gone, g) || slices.ContainsFunc(records[g].Holders(), isOther) {
+		return nil
+	}
+	replica := &Inspection{id: i.id, dir: Dir{Path: i.disks.path(g), Group: g}}
+	if found, err := replica.dir.hasSegments(); !found {
+		return cmp.Or(err, replica.dir.LogLostError(r.Node))
+	}
+	if err := replica.openLog(false); err != nil {
+		return err
+	}
+	last, _ := replica.vlog.Last()
+	state, _, _ := replica.dir.loadView()
+	rebuilding := state.View.ID == 0 && exists(replica.dir.Path, asideName) // in a new epoch, it has no marker
+	if err := replica.vlog.Close(); err != nil || last == 0 || rebuilding || replica.dir.HasLostLog() {
+		return cmp.Or(err, replica.dir.LogLostError(r.Node))
 	}
 	return nil
 }
 
-// examineReplicas sets r.Replicas, r.Unreadable and r.Strangers. root is the last view of the root group.
+// examineReplicas sets r.Replicas, r.Unreadable and r.Strangers. known are the nodes of which the
+// root group has told this node.
 func (i *Inspection) examineReplicas(
-	r *Recovered, root views.View, layout placement.Layout, records map[ids.Group]arbiter.Record,
+	r *Recovered, known []ids.NodeID, layout placement.Layout, records map[ids.Group]arbiter.Record,
 ) {
 	for _, g := range i.disks.groups() {
 		e, upto, err := examineReplica(i.id, i.disks.path(g), g)
@@ -351,7 +359,7 @@ func (i *Inspection) examineReplicas(
 		}
 		configured := e.View.NodeIDs()
 		if e.View.ID > records[g].View {
-			r.Strangers = append(r.Strangers, without(configured, slices.Concat(root.NodeIDs(), records[g].Holders()))...)
+			r.Strangers = append(r.Strangers, without(configured, slices.Concat(known, records[g].Holders()))...)
 		}
 		if slices.Contains(records[g].Former, i.id.Node) { // the takeover may have cleared its view state
 			configured = append(configured, records[g].Nodes...)

@@ -51,6 +51,10 @@ type nodeState struct {
 
 	// Amended says that all survivors have amended the registry since Missed was set. See Dir.MustAmend.
 	Amended bool `cbor:"10,keyasint,omitempty"`
+
+	// GivenUp lists the nodes that Recover has removed from the view state since Missed was set. A repetition
+	// of Recover may name them again.
+	GivenUp []ids.NodeID `cbor:"11,keyasint,omitempty"`
 }
 
 // replicaState is what a replica remembers beside its log, its index and its view state.

@@ -536,6 +536,25 @@ func TestJoinRefused(t *testing.T) {
 	}
 }
 
+// A node that refuses for the moment gives the reason. That the token's other nodes are down does not matter then.
+func TestJoinDuringRecovery(t *testing.T) {
+	d := newJoinServer(t, "photos")
+	d.admission.recovering = func() bool { return true }
+	addresses := []string{testenv.FreeAddress(t), d.advertised, testenv.FreeAddress(t)}
+	token, err := d.creds.Authority().NewToken("photos", addresses, time.Hour, 0, time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, err = Join(t.Context(), token.Encode(), joiner(t))
+	if err == nil {
+		t.Fatal("the node has joined")
+	}
+	text := hint.Text(err)
+	if !strings.Contains(text, "is recovering") || strings.Contains(text, "refused") || strings.Contains(text, "reachable") {
+		t.Errorf("the join fails with: %s", text)
+	}
+}
+
 // ND7: an interrupted join can be repeated with the same token, and adds only one node.
 func TestJoinRetry(t *testing.T) {
 	d := newJoinServer(t, "photos")

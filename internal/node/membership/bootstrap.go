@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"crypto/rand"
@@ -232,7 +233,7 @@ func requestJoin(
 	}
 	req.Nonce = []byte(rand.Text())
 	req.Former = former
-	var all []error
+	var all, answers []error
 	for _, address := range token.Addresses {
 		stop, err := answerProbe(c.Listen, req.Nonce)
 		if err != nil {
@@ -248,7 +249,11 @@ func requestJoin(
 		case errors.Is(err, rpc.ErrMalformed):
 			return resp, errs.Wrap(errs.NotSupported, err, "the node at %s uses another data format", address)
 		}
-		all = append(all, errs.Wrap(errs.KindOf(err), err, "join through %s", address))
+		err = errs.Wrap(errs.KindOf(err), err, "join through %s", address)
+		all = append(all, err)
+		if rpc.Answered(err) {
+			answers = append(answers, err)
+		}
 		if ctx.Err() != nil {
 			break
 		}
@@ -257,8 +262,8 @@ func requestJoin(
 	if errs.KindOf(err) == errs.AccessDenied {
 		return identity.JoinReply{}, withTokenHint(err)
 	}
-	if former.Node != 0 && hint.Of(err) != "" { // a node has answered, and knows how its recovery can go on
-		return identity.JoinReply{}, err
+	if answer := errors.Join(answers...); answer != nil { // it says more than the silence of the other nodes
+		return identity.JoinReply{}, hint.Add(answer, "%s", cmp.Or(hint.Of(answer), "try again with the same token"))
 	}
 	return identity.JoinReply{}, hint.Add(err,
 		"check that a node of the cluster is reachable at these addresses, then try again with the same token")

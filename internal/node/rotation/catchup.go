@@ -103,7 +103,8 @@ func (k *Rotator) inquire(ctx context.Context, key ed25519.PrivateKey) error {
 	for reply := range k.host.Inquire(ctx, q) {
 		r := k.Ring()
 		known := identity.Trust{Generation: r.Generation(), Witnesses: r.Witnesses()}
-		if _, believed := known.Follow(reply.Charters, k.self, *k.vouched.Load()); believed != nil {
+		vouched := append(slices.Clip(k.believed), *k.vouched.Load())
+		if _, believed := known.Follow(reply.Charters, k.self, vouched...); believed != nil {
 			k.nextInquiry = 0
 			return k.store(identity.RingOf(believed), k.spare)
 		}

@@ -85,17 +85,18 @@ type Rotator struct {
 	// These belong to Run.
 	registry    *registry.Client
 	spare       identity.Spare
-	installing  func() error  // repeats an installation that has failed
-	nextInquiry time.Duration // on the scheduler's clock
+	believed    []identity.Fingerprint // see datadir.KeyState
+	installing  func() error           // repeats an installation that has failed
+	nextInquiry time.Duration          // on the scheduler's clock
 }
 
 // New returns a rotator that changes nothing until Run.
 func New(cfg Config) *Rotator {
 	k := &Rotator{
 		self: cfg.Credentials.Name.Node, creds: cfg.Credentials, host: cfg.Host, log: cfg.Logger,
-		scheduler: cfg.Scheduler, wake: make(chan struct{}, 1), spare: cfg.State.Spare,
+		scheduler: cfg.Scheduler, wake: make(chan struct{}, 1), spare: cfg.State.Spare, believed: cfg.State.Believed,
 	}
-	k.vouched.Store(&cfg.State.Believed)
+	k.vouched.Store(new(identity.Fingerprint))
 	k.publish(cfg.State.Ring)
 	return k
 }
