@@ -55,7 +55,7 @@ func TestStaleListing(t *testing.T) {
 		latest := m.addRounds(2)
 		names := m.store.names("")
 		slices.SortStableFunc(names, func(a, b string) int { return m.store.written[a].Compare(m.store.written[b]) })
-		for i := 3; i < len(names); i += 2 { // the descriptor and the first round stay
+		for i := 0; i < len(names); i += 2 {
 			for _, unlisted := range [][]string{names[i:], names[i : i+1]} {
 				s := m.store.clone()
 				for _, name := range unlisted {
@@ -65,6 +65,32 @@ func TestStaleListing(t *testing.T) {
 			}
 		}
 	})
+}
+
+// BA6: no listing shows the latest chain. No earlier chain can point to it, because it is the first of a new backup.
+// A lifecycle rule may have deleted the older announcements meanwhile.
+func TestStaleListingLacksFirstChain(t *testing.T) {
+	for deleted := range 3 {
+		t.Run(fmt.Sprint(deleted, " deleted"), func(t *testing.T) {
+			simulate(t, func(t *testing.T, m *model) {
+				m.startBackup(settings)
+				m.addRounds(1)
+				m.sync(true)
+				m.must(m.shippers[1].Stop(t.Context()))
+				for number := range deleted {
+					m.must(m.store.Delete(t.Context(), format.AnnouncementName(number)))
+				}
+				old := m.store.names("")
+				m.must(m.shippers[1].Init(t.Context(), settings))
+				latest := m.addRounds(2)
+				s := m.store.clone()
+				for _, name := range s.names("") {
+					s.unlisted[name] = !slices.Contains(old, name)
+				}
+				m.checkIntact(s, latest, fmt.Sprintf("without %d announcements", deleted))
+			})
+		})
+	}
 }
 
 // Without the idle note, a reader names the cut of the last round, which has the same files.

@@ -49,7 +49,7 @@ func TestOneObjectFailsForEver(t *testing.T) {
 		m.addRounds(1)
 		latest := m.sync(false).Latest // with an idle note
 		m.must(m.shippers[1].Stop(t.Context()))
-		names := append(m.store.names(""), current.NextName())
+		names := append(m.store.names(""), format.AnnouncementName(2))
 		without := func(i int) *memStore {
 			s := m.store.clone().fail(store.ErrInternal, names[i])
 			s.target = "s3://bucket"
@@ -65,7 +65,7 @@ func TestOneObjectFailsForEver(t *testing.T) {
 		for i, bad := range names {
 			s := without(i)
 			isNote := strings.Contains(bad, "/idle/")
-			isHint := isNote || strings.HasSuffix(bad, "/next") // Verify reads only the latest note
+			isHint := isNote || isAnnouncement(bad) // Verify reads only the latest note
 			isNeeded := strings.HasPrefix(bad, current.PackPrefix())
 
 			result, err := m.checkExtracted(open(s), 0)
@@ -230,15 +230,51 @@ func TestMissingObjectIsDenied(t *testing.T) {
 	})
 }
 
-// A chain names its real successor, even if it has named one that was given up.
-func TestSuccessorIsNamedAgain(t *testing.T) {
+// A proxy that answers each download with a page of its own is an outage, and not the failure of one object.
+func TestProxyAnswersForAll(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		packs := m.fillPacks(1)
+		s := m.store.clone().fail(store.ErrInternal, packs[0])
+		for _, name := range format.Copies(format.DescriptorName) {
+			s.objects[name] = []byte("<html></html>")
+		}
+		if _, err := open(s).Verify(t.Context(), 0, 0); store.Judge(err) != store.Again {
+			t.Errorf("Verify: %v", err)
+		}
+	})
+}
+
+// BA2: a store that does not answer for the last pack does not make a torn copy look whole.
+func TestTornCopyInDoubt(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		packs := m.fillPacks(3)
+		s := m.store.clone().fail(store.ErrInternal, packs[2])
+		delete(s.objects, packs[1])
+		delete(s.objects, packs[2])
+		im, err := open(s).Load(t.Context(), 0)
+		m.must(err)
+		if err := im.CheckNotTorn(); !errors.Is(err, store.ErrInternal) {
+			t.Errorf("CheckNotTorn: %v", err)
+		}
+		m.must(im.Close())
+	})
+}
+
+// BS5: the older chain stays if an unreadable note may show that the current chain has lost its last round.
+func TestNoExpiryInDoubt(t *testing.T) {
 	simulate(t, func(t *testing.T, m *model) {
 		m.startBackup(settings)
-		old := format.Chain(m.sync(false).Chain)
-		m.must(m.store.Create(t.Context(), old.NextName(), []byte((old + 1).String()), nil))
-		want := format.Chain(m.sync(true).Chain).String()
-		if got := string(m.store.clone().objects[old.NextName()]); got != want {
-			t.Errorf("the chain names %s, want %s", got, want)
+		m.addRounds(1)
+		current := format.Chain(m.sync(true).Chain)
+		m.addRounds(1)
+		rounds := m.sync(false).Rounds // with an idle note
+		s := m.store.clone().fail(store.ErrInternal, m.store.names(current.NotePrefix())...)
+		for _, name := range format.Copies(current.RoundName(rounds - 1)) {
+			delete(s.objects, name)
+		}
+		expired, err := archive.Expire(t.Context(), open(s).Store, current, hlc.Latest, nil)
+		if !errors.Is(err, store.ErrInternal) || len(expired.Deleted) > 0 {
+			t.Errorf("Expire: %+v, %v", expired, err)
 		}
 	})
 }

@@ -69,6 +69,9 @@ func testDamagedObject(t *testing.T, stripes bool) {
 			}
 			for _, keys := range []format.Identities{nil, {quickKey{}}} {
 				v, err := (&archive.Archive{Store: s, Keys: keys, InMemory: true}).Verify(t.Context(), format.Chain(b.Chain), b.Rounds)
+				if err == nil && len(v.Problems) == 0 && isAnnouncement(name) {
+					continue
+				}
 				if err != nil || len(v.Problems) != 1 || !strings.Contains(v.Problems[0], "/target/"+name+" is") {
 					t.Fatalf("Verify with %s damaged: %+v, %v", name, v, err)
 				}
@@ -534,6 +537,9 @@ func TestOldChainIsBeingDeleted(t *testing.T) {
 	})
 }
 
+// isAnnouncement reports whether an object only adds to a listing, so that Verify ignores it.
+func isAnnouncement(name string) bool { return strings.HasPrefix(name, format.AnnouncementPrefix) }
+
 // BA6: an object with a bad sector is named, and its copy serves. But the fault may pass, so no reader calls
 // the object damaged or a file lost. An extraction, which can be repeated, brings back the other files.
 func TestObjectCannotBeRead(t *testing.T) {
@@ -551,7 +557,8 @@ func TestObjectCannotBeRead(t *testing.T) {
 				}
 				return nil
 			}
-			if v, err := open(s).Verify(t.Context(), 0, 0); !strings.Contains(fmt.Sprint(err), bad) || len(v.Problems) > 0 {
+			v, err := open(s).Verify(t.Context(), 0, 0)
+			if strings.Contains(fmt.Sprint(err), bad) == isAnnouncement(bad) || len(v.Problems) > 0 {
 				t.Errorf("Verify with %s: %+v, %v", bad, v, err)
 			}
 			isPack := strings.Contains(bad, "/data/")

@@ -256,8 +256,8 @@ func (s *memStore) List(_ context.Context, prefix string) (listed []store.Object
 	if s.strikesLocked() {
 		return nil, errBusy
 	}
-	// No reader can guess the name of an idle note or of a first chain, so the weather hides neither.
-	// TestStaleListingLacksNote covers the note.
+	// No reader can guess the name of an idle note or of an older chain. TestStaleListingLacksNote and
+	// TestStaleListing cover those.
 	lags := prefix != "" && !strings.HasSuffix(prefix, "/idle/")
 	for _, name := range slices.Sorted(maps.Keys(s.objects)) {
 		if strings.HasPrefix(name, prefix) && !s.unlisted[name] && !(lags && s.strikesLocked()) {

@@ -84,7 +84,11 @@ func (c *chain) answersBesides(ctx context.Context, name string) bool {
 		if other == name {
 			continue
 		}
-		switch _, err := impatient.Read(ctx, store.Object{Name: other}); store.Judge(err) {
+		object, err := impatient.Read(ctx, store.Object{Name: other})
+		if err == nil { // a proxy may answer every request with a page about its maintenance
+			_, err = format.DecodeDescriptor(object)
+		}
+		switch store.Judge(err) {
 		case store.OK, store.Gone, store.Archived:
 			return true
 		}

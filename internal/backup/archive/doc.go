@@ -14,7 +14,7 @@
 //
 // The store repeats requests, and says what an answer means (store.Judge). read.go has the evidence
 // on which a reader calls an object damaged or missing, blame.go tells an unreadable object from an
-// outage, and thaw.go lists archived objects.
+// outage, chains.go finds the chains that a listing lacks, and thaw.go lists archived objects.
 //
 // # Terms
 //

@@ -16,8 +16,9 @@ type note struct {
 	rounds int
 	cut    hlc.Timestamp
 	damage error // why a later note could not be used, or nil
-	// unread is the cut in the name of the latest unreadable note, or 0. The chain may reach that far.
-	unread hlc.Timestamp
+	// unread and unreadRounds are from the name of the latest unreadable note, or 0. The chain may reach that far.
+	unread       hlc.Timestamp
+	unreadRounds int
 	// archived is the name of the note if the note is archived. rounds and cut are then from that name.
 	archived string
 }
@@ -59,12 +60,16 @@ func (c *chain) readNote(ctx context.Context) (n note, gone error) {
 		case meaning == store.Unreadable:
 			n.damage = err
 			n.unread = max(n.unread, cut)
+			n.unreadRounds = max(n.unreadRounds, rounds)
 			continue
 		case meaning == store.Damaged || errs.KindOf(err) == errs.NotSupported:
 			n.damage = err
 			continue
 		case meaning == store.Archived:
-			return note{rounds: rounds, cut: cut, damage: n.damage, unread: n.unread, archived: o.Name}, nil
+			n.rounds = rounds
+			n.cut = cut
+			n.archived = o.Name
+			return n, nil
 		}
 		n.rounds = rounds
 		n.cut = r.Cut

@@ -2,10 +2,8 @@ package archive
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"dfs/internal/backup/format"
@@ -24,7 +22,7 @@ const Patience = 90 * time.Second
 // errVanished is the error for an object that has gone together with its chain. It must not count
 // as damage, because the object may be back once the target is mounted again.
 var errVanished = errs.New(errs.Unavailable,
-	"it has disappeared: its chain has expired, or the target is no longer mounted")
+	"it has disappeared with its chain: the chain has expired, or the target is away, like a share that is not mounted")
 
 // A decoder checks an object, and returns its contents.
 type decoder[T any] = func(name string, object []byte) (T, error)
@@ -227,83 +225,4 @@ func (c *chain) findLaterRounds(ctx context.Context) error {
 		c.witness = o.Name
 		c.count++
 	}
-}
-
-// HasChain reports whether a store has any object of a chain. A stale listing cannot hide a chain
-// that has its first round, which is the first of its objects to be written.
-func HasChain(ctx context.Context, s store.Store, id format.Chain) (bool, error) {
-	// This request saves the listing of a whole chain. It is not worth a wait.
-	if _, err := store.WithPatience(s, 0).Stat(ctx, id.RoundName(0)); err == nil {
-		return true, nil
-	}
-	if objects, err := s.List(ctx, id.Prefix()); len(objects) > 0 || err != nil {
-		return len(objects) > 0, err
-	}
-	return HasEither(ctx, s, id.RoundName(0))
-}
-
-// HasEither reports whether a store has a copy of an object that is stored twice. It fails only if it
-// finds no copy.
-func HasEither(ctx context.Context, s store.Store, name string) (_ bool, failure error) {
-	for _, stored := range format.Copies(name) {
-		exists, err := store.Has(ctx, s, stored)
-		if exists {
-			return true, nil
-		}
-		failure = cmp.Or(failure, err)
-	}
-	return false, failure
-}
-
-// ListChains returns the chains of a store, the oldest first. known is a chain that the result must
-// have if the store has it, whatever the listing says. It may be 0.
-func ListChains(ctx context.Context, s store.Store, known format.Chain) (found []format.Chain, _ error) {
-	dirs, err := s.Dirs(ctx)
-	if err != nil {
-		return nil, err
-	}
-	if known != 0 {
-		dirs = append(dirs, known.String())
-	}
-	slices.Sort(dirs)
-	for _, dir := range slices.Compact(dirs) {
-		id, exists := format.ParseChain(dir)
-		if exists {
-			exists, err = HasChain(ctx, s, id)
-		}
-		if err != nil {
-			return nil, err
-		}
-		if exists {
-			found = append(found, id)
-		}
-	}
-	// A stale listing may lack the newest chains, and an older moment would pass for the latest.
-	for len(found) > 0 {
-		next, err := findSuccessor(ctx, s, found[len(found)-1])
-		if next == 0 {
-			return found, err
-		}
-		found = append(found, next)
-	}
-	return nil, nil
-}
-
-// findSuccessor returns the later chain that a chain names, if the store has that chain. Otherwise it returns 0.
-// The name is only a hint, so findSuccessor does without an object that it cannot read.
-func findSuccessor(ctx context.Context, s store.Store, id format.Chain) (format.Chain, error) {
-	c := &chain{Archive: &Archive{Store: s}, id: id}
-	text, err := c.download(ctx, store.Object{Name: id.NextName()})
-	if store.Judge(err) == store.Again {
-		return 0, err
-	}
-	next, ok := format.ParseChain(string(text))
-	if !ok || next <= id {
-		return 0, nil
-	}
-	exists, err := HasChain(ctx, s, next)
-	if !exists {
-		return 0, err
-	}
-	return next, nil
 }

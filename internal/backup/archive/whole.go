@@ -26,6 +26,8 @@ type survey struct {
 	flaw  error         // names an object that is missing or truncated, or is nil
 	// torn is set if the last two rounds with packs both have a flaw, which the loss of one object cannot explain.
 	torn bool
+	// doubt, unless it is nil, says why one of the flaws that make up torn is uncertain.
+	doubt error
 }
 
 // survey compares rounds with the listing. It reads nothing, and requires listAll and findUnlisted.
@@ -36,10 +38,14 @@ func (c *chain) survey(rounds []format.Round) (s survey) {
 		for i := 0; i < len(r.Runs) && flaw == nil; i++ {
 			flaw = c.findFlaw(r.Runs[i])
 		}
-		if store.Judge(flaw) == store.Damaged {
+		if flaw != nil {
 			inARow++
 		} else if slices.ContainsFunc(r.Runs, func(run format.Run) bool { return run.Packs > 0 }) {
 			inARow = 0
+			s.doubt = nil
+		}
+		if flaw != nil && store.Judge(flaw) != store.Damaged {
+			s.doubt = flaw
 		}
 		if s.flaw == nil {
 			s.flaw = flaw
@@ -94,7 +100,11 @@ func (c *chain) inspect(ctx context.Context, t hlc.Timestamp) ([]format.Round, s
 }
 
 // missingEnd fails with errs.Corrupt if an idle note shows that the chain had more rounds than the store has.
+// If only the name of an unreadable note says so, missingEnd fails with the error of that note.
 func (c *chain) missingEnd() error {
+	if c.note.rounds <= c.count && c.note.unreadRounds > c.count {
+		return c.note.damage
+	}
 	if c.note.rounds <= c.count {
 		return nil
 	}
@@ -161,11 +171,15 @@ func (im *Image) LastWhole() hlc.Timestamp {
 }
 
 // CheckNotTorn fails with errs.Corrupt if the image comes from the torn end of a copy. A cluster can be restored only
-// once, so the user should choose between the last whole moment and the loss of files.
+// once, so the user should choose between the last whole moment and the loss of files. If the store does not say whether
+// it has an object of that end, CheckNotTorn fails with the store's error.
 func (im *Image) CheckNotTorn() error {
 	s := im.chain.loaded
 	if !s.torn || im.LastWhole() == 0 {
 		return nil
+	}
+	if s.doubt != nil {
+		return hint.Add(errs.Wrap(errs.KindOf(s.doubt), s.doubt, "cannot tell whether the last rounds are whole"), "try again later")
 	}
 	err := errs.Wrap(errs.Corrupt, s.flaw, "the last rounds lack objects, as in a copy of a target that was in use")
 	return hint.Add(err, "%s; to accept the loss of some files, pass %v instead", WholeHint(im.LastWhole()), im.At)

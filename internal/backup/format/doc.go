@@ -2,11 +2,11 @@
 // explains the design.
 //
 //	descriptor                    says which cluster writes here
+//	chains/NUMBER                 an announcement: the name of a chain that a listing may lack
 //	CHAIN/rounds/NUMBER           a Round, which lists the Runs that take the chain to its next cut
 //	CHAIN/idle/NUMBER-CUT         an idle note: a Round which says that nothing has changed since the last one
 //	CHAIN/rows/RUN-NUMBER         a Part of a run: versions of rows, and where their data is
 //	CHAIN/data/RUN-NUMBER         a pack of a run: the data of files and streams
-//	CHAIN/next                    the name of the chain that has followed
 //
 // The descriptor, the rounds and the parts are stored twice, the second time with the suffix
 // "_copy". Each round builds on the earlier rounds, so the loss of one round or part would cost all

@@ -21,6 +21,19 @@ func Copies(name string) []string { return []string{name, name + copySuffix} }
 // pages of a listing.
 const copySuffix = "_copy"
 
+// AnnouncementPrefix begins the names of the announcements. An announcement has the String of a chain, for a reader whose
+// listing is stale. It needs no checksum, because the reader checks that the chain exists.
+const AnnouncementPrefix = "chains/"
+
+// AnnouncementName returns the name of an announcement. They are numbered from 0.
+func AnnouncementName(number int) string { return fmt.Sprintf("%s%010d", AnnouncementPrefix, number) }
+
+// ParseAnnouncementName is the inverse of AnnouncementName.
+func ParseAnnouncementName(name string) (number int, ok bool) {
+	number, err := strconv.Atoi(strings.TrimPrefix(name, AnnouncementPrefix))
+	return number, err == nil && number >= 0 && AnnouncementName(number) == name
+}
+
 // A Chain identifies a full backup and the rounds that follow it, by the time at which it began.
 type Chain hlc.Timestamp
 
@@ -38,10 +51,6 @@ func ParseChain(text string) (c Chain, ok bool) {
 
 // Prefix returns what the names of the chain's objects begin with.
 func (c Chain) Prefix() string { return c.String() + "/" }
-
-// NextName returns the name of the object that names the chain's successor. Its contents are the
-// successor's String. It is only a hint for a reader whose listing is stale, and needs no checksum.
-func (c Chain) NextName() string { return c.Prefix() + "next" }
 
 // RoundPrefix returns what the names of the chain's rounds begin with.
 func (c Chain) RoundPrefix() string { return c.Prefix() + "rounds/" }

@@ -74,6 +74,10 @@ func (s *Shipper) advance(ctx context.Context, v *view, seen *Chain) error {
 	if failure == nil && complete {
 		failure = s.checkChain(ctx, v.state, seen)
 	}
+	endsFullBackup := complete && seen.Cut == 0 && round.Cut != 0
+	if failure == nil && endsFullBackup {
+		failure = s.announce(ctx, v.state, seen.ID)
+	}
 	round.Previous = seen.Digest
 	round.Born = v.layout.Born
 	round.Shards = s.cfg.Shards
@@ -91,9 +95,8 @@ func (s *Shipper) advance(ctx context.Context, v *view, seen *Chain) error {
 	}
 	if failure != nil && ctx.Err() == nil {
 		s.cfg.Logger.Warn("the backup failed", "err", failure)
-	} else if failure == nil && complete && seen.Cut == 0 && round.Cut != 0 {
+	} else if failure == nil && endsFullBackup {
 		s.cfg.Logger.Info("completed a full backup", "chain", seen.ID.String(), "cut", round.Cut)
-		s.linkPredecessor(ctx, v.state, seen.ID)
 	}
 	return s.updateChain(ctx, seen.ID, func(state *State, c *Chain) error {
 		switch _, isComplete := c.Round(s.cfg.Shards); {
@@ -120,19 +123,13 @@ func (s *Shipper) advance(ctx context.Context, v *view, seen *Chain) error {
 	})
 }
 
-// linkPredecessor stores the name of a chain in the chain that it follows, if there is one; see
-// format.Chain.NextName. A failure must not hold up the backup, because the object is only a hint.
-func (s *Shipper) linkPredecessor(ctx context.Context, state *State, id format.Chain) {
+// announce is archive.Announce. It precedes the chain's first cut, so readers find each chain that has a moment.
+func (s *Shipper) announce(ctx context.Context, state *State, id format.Chain) error {
 	target, err := s.target(state)
-	current := state.Chains[0].ID
-	if err != nil || current == id {
-		return
+	if err != nil {
+		return err
 	}
-	link := func() error { return target.Create(ctx, current.NextName(), []byte(id.String()), nil) }
-	// The object may name an earlier successor that the cluster has given up.
-	if errs.KindOf(link()) == errs.Exists && target.Delete(ctx, current.NextName()) == nil {
-		_ = link()
-	}
+	return archive.Announce(ctx, target, id)
 }
 
 // errChainLost is in the error for a chain from which no further moment could be restored.

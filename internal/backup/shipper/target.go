@@ -81,11 +81,10 @@ func repairDescriptor(ctx context.Context, target store.Store, d format.Descript
 	want := d.Encode()
 	var unanswered error
 	for _, name := range format.Copies(format.DescriptorName) {
-		object, err := target.Read(ctx, store.Object{Name: name})
-		if store.Judge(err) == store.Denied { // which may be the answer for a missing object; see store.Find
-			if _, absence := store.Find(ctx, target, name); store.Judge(absence) == store.Gone {
-				err = absence
-			}
+		o, err := store.Find(ctx, target, name) // its size tells the object from the page of a proxy
+		var object []byte
+		if err == nil {
+			object, err = target.Read(ctx, o)
 		}
 		switch meaning := store.Judge(err); {
 		case meaning == store.OK && bytes.Equal(object, want), meaning == store.Archived:
