@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -104,7 +103,7 @@ func (e *env) recoverQuorum(ctx context.Context, f recoverFlags) error {
 	r, err := datadir.Recover(f.Data, f.lost, func(r datadir.Recovered) (_ bool, err error) {
 		if err := checkCopies(r); err != nil && !f.force {
 			return false, hint.Add(err, "%s; to give those files up and keep the others, add --force, first with --dry-run",
-				cmp.Or(hint.Of(err), "this is the last replica of some files"))
+				hint.Of(err))
 		}
 		approved, err = e.approveNamed(ctx, f.discard, func() (string, error) { return recoveryEffect(r), nil })
 		return approved, err
@@ -117,8 +116,12 @@ func (e *env) recoverQuorum(ctx context.Context, f recoverFlags) error {
 
 // checkCopies fails if the survivors may have no usable copy of some files.
 func checkCopies(r datadir.Recovered) error {
-	if r.LastUnusable != nil || len(r.Gone) == 0 {
-		return r.LastUnusable
+	if len(r.DeadDisks) > 0 {
+		err := errs.New(errs.Corrupt, "cannot read the last copy of some files, on %s", strings.Join(r.DeadDisks, " and "))
+		return hint.Add(err, "mount that disk, or restore a backup into a new cluster")
+	}
+	if len(r.Gone) == 0 {
+		return nil
 	}
 	err := errs.New(errs.Invalid, "as far as node %d knows, all copies of some files are lost with %s",
 		r.Node, ids.Names(r.Holders))
@@ -262,7 +265,11 @@ func recoveredGroups(r datadir.Recovered) (lines []string) {
 	}
 	for _, g := range r.Unreadable {
 		lines = append(lines, fmt.Sprintf("group %d: the replica on node %d cannot be read; if its disk can come back, "+
-			"mount it before you start the node, or the group may continue from an older copy", g, r.Node))
+			"mount it before you start the node, or the group continues from an older copy if there is one", g, r.Node))
+	}
+	for _, path := range r.DeadDisks {
+		lines = append(lines, fmt.Sprintf("%s has the last copy of some files; once started, the node waits until you "+
+			"mount that disk, or give its files up: dfs disk remove %s --force", path, hint.Quote(path)))
 	}
 	if len(r.Strangers) > 0 {
 		lines = append(lines, fmt.Sprintf("node %d has missed the admission of %s, which it takes for lost; if such a node "+
@@ -296,9 +303,6 @@ func (e *env) reportRecovery(r datadir.Recovered, data string) {
 		e.say("run this on all of %s before you start any", ids.Names(r.Remaining))
 	}
 	e.say("start it with: %s", systemd.Local.Start(data))
-	if r.LastUnusable != nil {
-		e.say("it then waits for the replica that it cannot use; to give that up: dfs disk remove DIRECTORY --force")
-	}
 	if r.Quorum {
 		e.say("it then removes %s from the cluster", ids.Names(r.Lost))
 	}

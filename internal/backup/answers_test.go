@@ -84,8 +84,12 @@ func TestStaleListingLacksFirstChain(t *testing.T) {
 				m.must(m.shippers[1].Init(t.Context(), settings))
 				latest := m.addRounds(2)
 				s := m.store.clone()
+				s.target = "s3://bucket"
 				for _, name := range s.names("") {
 					s.unlisted[name] = !slices.Contains(old, name)
+				}
+				if deleted == 2 {
+					s.ghosts = []string{format.AnnouncementName(1)}
 				}
 				m.checkIntact(s, latest, fmt.Sprintf("without %d announcements", deleted))
 			})

@@ -49,11 +49,11 @@ func TestOneObjectFailsForEver(t *testing.T) {
 		m.addRounds(1)
 		latest := m.sync(false).Latest // with an idle note
 		m.must(m.shippers[1].Stop(t.Context()))
-		names := append(m.store.names(""), format.AnnouncementName(2))
+		names := m.store.names("")
 		without := func(i int) *memStore {
 			s := m.store.clone().fail(store.ErrInternal, names[i])
 			s.target = "s3://bucket"
-			s.unlisted[names[i]] = i%2 == 0 && !strings.Contains(names[i], "/idle/")
+			s.unlisted[names[i]] = i%2 == 0 && !strings.Contains(names[i], "/idle/") && !isAnnouncement(names[i])
 			return s
 		}
 		// The clusters keep running during each wait, which takes real time.
@@ -260,6 +260,26 @@ func TestTornCopyInDoubt(t *testing.T) {
 	})
 }
 
+// BA6: an older moment does not pass for the latest if an announcement that no listing has cannot be read.
+func TestAnnouncementInDoubt(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		m.startBackup(settings)
+		m.addRounds(1)
+		current := format.Chain(m.sync(true).Chain)
+		name := format.AnnouncementName(1)
+		damaged := m.store.clone()
+		damaged.objects[name] = damaged.objects[format.AnnouncementName(0)]
+		for _, s := range []*memStore{damaged, m.store.clone().fail(store.ErrInternal, name)} {
+			for _, unlisted := range append(s.names(current.Prefix()), name) {
+				s.unlisted[unlisted] = true
+			}
+			if _, err := open(s).Load(t.Context(), 0); errs.KindOf(err) != errs.Unavailable {
+				t.Errorf("Load: %v", err)
+			}
+		}
+	})
+}
+
 // BS5: the older chain stays if an unreadable note may show that the current chain has lost its last round.
 func TestNoExpiryInDoubt(t *testing.T) {
 	simulate(t, func(t *testing.T, m *model) {
@@ -275,6 +295,9 @@ func TestNoExpiryInDoubt(t *testing.T) {
 		expired, err := archive.Expire(t.Context(), open(s).Store, current, hlc.Latest, nil)
 		if !errors.Is(err, store.ErrInternal) || len(expired.Deleted) > 0 {
 			t.Errorf("Expire: %+v, %v", expired, err)
+		}
+		if v, err := open(s).Verify(t.Context(), 0, 0); !errors.Is(err, store.ErrInternal) || len(v.Problems) > 0 {
+			t.Errorf("Verify: %+v, %v", v, err)
 		}
 	})
 }

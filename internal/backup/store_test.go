@@ -42,6 +42,7 @@ type memStore struct {
 	unconditional bool
 	// unlisted has the objects that a stale listing lacks.
 	unlisted map[string]bool
+	ghosts   []string // deleted objects that a stale listing still has
 	// weather, unless it is nil, makes one request in eight fail, loses replies, and makes listings stale.
 	weather *rand.Rand
 }
@@ -259,7 +260,9 @@ func (s *memStore) List(_ context.Context, prefix string) (listed []store.Object
 	// No reader can guess the name of an idle note or of an older chain. TestStaleListingLacksNote and
 	// TestStaleListing cover those.
 	lags := prefix != "" && !strings.HasSuffix(prefix, "/idle/")
-	for _, name := range slices.Sorted(maps.Keys(s.objects)) {
+	names := slices.AppendSeq(slices.Clone(s.ghosts), maps.Keys(s.objects))
+	slices.Sort(names)
+	for _, name := range names {
 		if strings.HasPrefix(name, prefix) && !s.unlisted[name] && !(lags && s.strikesLocked()) {
 			listed = append(listed, store.Object{Name: name, Size: int64(len(s.objects[name])), Written: s.written[name]})
 		}

@@ -63,7 +63,7 @@ var backups = []mutant{
 	one("a page of a proxy passes for an answer of the store", "./internal/backup TestProxyAnswersForAll", archive+"blame.go",
 		"_, err = format.DecodeDescriptor(object)", "_ = object"),
 	one("a pack in doubt makes a torn copy look whole", "./internal/backup TestTornCopyInDoubt", archive+"whole.go",
-		"if flaw != nil {\n\t\t\tinARow++", "if store.Judge(flaw) == store.Damaged {\n\t\t\tinARow++"),
+		"if flaw != nil {\n\t\t\tinARow =", "if store.Judge(flaw) == store.Damaged {\n\t\t\tinARow ="),
 	one("an unreadable note lets the older chain expire", "./internal/backup TestNoExpiryInDoubt", archive+"note.go",
 		"n.unreadRounds = max(n.unreadRounds, rounds)", ""),
 	one("a reader calls an object damaged after one download", "./internal/backup TestGarbledDownload", archive+"read.go",

@@ -8,6 +8,7 @@ import (
 	"dfs/internal/backup/format"
 	"dfs/internal/backup/store"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 )
 
 // A chain is named after a time, which no reader can guess. If a stale listing lacked the newest
@@ -48,15 +49,20 @@ func ListChains(ctx context.Context, s store.Store, known format.Chain) (found [
 
 // Announce makes sure that ListChains finds a chain, even if no listing shows the chain.
 func Announce(ctx context.Context, s store.Store, id format.Chain) error {
+	err := announce(ctx, s, id)
+	if errs.KindOf(err) == errs.Exists { // the reply to the request may have been lost
+		err = announce(ctx, s, id)
+	}
+	return err
+}
+
+func announce(ctx context.Context, s store.Store, id format.Chain) error {
 	latest, free, err := readAnnouncements(ctx, s)
 	if err != nil || len(latest) > 0 && latest[len(latest)-1] == id {
 		return err
 	}
-	err = s.Create(ctx, format.AnnouncementName(free), []byte(id.String()), nil)
-	if errs.KindOf(err) == errs.Exists { // the reply to a first request was lost
-		return nil
-	}
-	return err
+	name := format.AnnouncementName(free)
+	return s.Create(ctx, name, format.EncodeAnnouncement(name, id), nil)
 }
 
 // readAnnouncements returns the chains of the last listed announcement and of all later ones, and the
@@ -81,8 +87,10 @@ func readAnnouncements(ctx context.Context, s store.Store) (latest []format.Chai
 	return latest, free, err
 }
 
-// readAnnouncementsFrom is readAnnouncements from one number on. An announcement only adds to the
-// listing, so one that is damaged, archived or unreadable does not keep a reader from the backup.
+// readAnnouncementsFrom is readAnnouncements from one number on.
+//
+// It skips a listed announcement that is damaged, archived or unreadable, because the listing then has
+// the older objects of that chain too. Only an unlisted announcement is a sign of a stale listing.
 func readAnnouncementsFrom(
 	ctx context.Context, s store.Store, number int, listed []store.Object,
 ) (named []format.Chain, free int, _ error) {
@@ -90,20 +98,21 @@ func readAnnouncementsFrom(
 	for ; ; number++ {
 		name := format.AnnouncementName(number)
 		o, found, err := c.find(ctx, name)
-		var text []byte
+		var id format.Chain
 		if found {
-			text, err = c.download(ctx, o)
-		} else if err != nil {
-			found = slices.ContainsFunc(listed, func(o store.Object) bool { return o.Name == name })
+			id, err = readListed(ctx, c, o, format.DecodeAnnouncement)
 		}
+		isListed := slices.ContainsFunc(listed, func(o store.Object) bool { return o.Name == name })
 		switch {
-		case err != nil && !concernsOneObject(err) && store.Judge(err) != store.Gone:
-			return nil, 0, err
-		case !found:
+		case !found && err == nil, store.Judge(err) == store.Gone:
 			return named, number, nil
-		}
-		if id, ok := format.ParseChain(string(text)); ok {
+		case err == nil:
 			named = append(named, id)
+		case !concernsOneObject(err) && errs.KindOf(err) != errs.NotSupported:
+			return nil, 0, err
+		case !isListed:
+			err = errs.New(errs.Unavailable, "cannot tell which chain is the latest: %v", err)
+			return nil, 0, hint.Add(err, "try again later, or name a chain with --chain")
 		}
 	}
 }

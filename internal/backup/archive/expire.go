@@ -99,7 +99,11 @@ func (a *Archive) checkComplete(ctx context.Context, id format.Chain) error {
 	if err == nil && len(rounds) == 0 {
 		err = errs.New(errs.Corrupt, "%s is missing", a.Store.Location().URL(id.RoundName(c.count)))
 	}
-	return cmp.Or(err, s.flaw, c.missingEnd())
+	err = cmp.Or(err, s.flaw, c.missingEnd())
+	if err == nil && c.note.unreadRounds > c.count { // the last rounds may be missing
+		return c.note.doubt
+	}
+	return err
 }
 
 // Discard deletes a full backup that the cluster has given up in favour of the chain current. reached is the last cut

@@ -88,7 +88,7 @@ func (a *Archive) candidates(ctx context.Context, at hlc.Timestamp) (found []*ch
 		}
 		latest = max(latest, end)
 		if c.note.unread >= max(at, 1) {
-			doubt = c.note.damage
+			doubt = c.note.doubt
 		}
 	}
 	target := a.Store.Location().Target

@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -19,6 +20,7 @@ type note struct {
 	// unread and unreadRounds are from the name of the latest unreadable note, or 0. The chain may reach that far.
 	unread       hlc.Timestamp
 	unreadRounds int
+	doubt        error // why that note cannot be read
 	// archived is the name of the note if the note is archived. rounds and cut are then from that name.
 	archived string
 }
@@ -61,6 +63,7 @@ func (c *chain) readNote(ctx context.Context) (n note, gone error) {
 			n.damage = err
 			n.unread = max(n.unread, cut)
 			n.unreadRounds = max(n.unreadRounds, rounds)
+			n.doubt = cmp.Or(n.doubt, err)
 			continue
 		case meaning == store.Damaged || errs.KindOf(err) == errs.NotSupported:
 			n.damage = err

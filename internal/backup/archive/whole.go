@@ -26,26 +26,22 @@ type survey struct {
 	flaw  error         // names an object that is missing or truncated, or is nil
 	// torn is set if the last two rounds with packs both have a flaw, which the loss of one object cannot explain.
 	torn bool
-	// doubt, unless it is nil, says why one of the flaws that make up torn is uncertain.
+	// doubt, unless it is nil, says why one of those two flaws is uncertain.
 	doubt error
 }
 
 // survey compares rounds with the listing. It reads nothing, and requires listAll and findUnlisted.
 func (c *chain) survey(rounds []format.Round) (s survey) {
-	inARow := 0
+	var inARow []error
 	for _, r := range rounds {
 		var flaw error
 		for i := 0; i < len(r.Runs) && flaw == nil; i++ {
 			flaw = c.findFlaw(r.Runs[i])
 		}
 		if flaw != nil {
-			inARow++
+			inARow = append(inARow, flaw)
 		} else if slices.ContainsFunc(r.Runs, func(run format.Run) bool { return run.Packs > 0 }) {
-			inARow = 0
-			s.doubt = nil
-		}
-		if flaw != nil && store.Judge(flaw) != store.Damaged {
-			s.doubt = flaw
+			inARow = nil
 		}
 		if s.flaw == nil {
 			s.flaw = flaw
@@ -55,7 +51,12 @@ func (c *chain) survey(rounds []format.Round) (s survey) {
 			s.whole = r.Cut
 		}
 	}
-	s.torn = inARow >= 2
+	s.torn = len(inARow) >= 2
+	for _, flaw := range inARow[max(len(inARow)-2, 0):] {
+		if store.Judge(flaw) != store.Damaged {
+			s.doubt = flaw
+		}
+	}
 	return s
 }
 
@@ -100,11 +101,7 @@ func (c *chain) inspect(ctx context.Context, t hlc.Timestamp) ([]format.Round, s
 }
 
 // missingEnd fails with errs.Corrupt if an idle note shows that the chain had more rounds than the store has.
-// If only the name of an unreadable note says so, missingEnd fails with the error of that note.
 func (c *chain) missingEnd() error {
-	if c.note.rounds <= c.count && c.note.unreadRounds > c.count {
-		return c.note.damage
-	}
 	if c.note.rounds <= c.count {
 		return nil
 	}
@@ -179,7 +176,8 @@ func (im *Image) CheckNotTorn() error {
 		return nil
 	}
 	if s.doubt != nil {
-		return hint.Add(errs.Wrap(errs.KindOf(s.doubt), s.doubt, "cannot tell whether the last rounds are whole"), "try again later")
+		err := errs.Wrap(errs.KindOf(s.doubt), s.doubt, "cannot tell whether the last rounds are whole")
+		return hint.Add(err, "try again later; %s", WholeHint(im.LastWhole()))
 	}
 	err := errs.Wrap(errs.Corrupt, s.flaw, "the last rounds lack objects, as in a copy of a target that was in use")
 	return hint.Add(err, "%s; to accept the loss of some files, pass %v instead", WholeHint(im.LastWhole()), im.At)

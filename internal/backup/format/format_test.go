@@ -184,6 +184,7 @@ func FuzzDecode(f *testing.F) {
 	f.Add(samplePart.Encode())
 	f.Fuzz(func(t *testing.T, input []byte) {
 		_, _ = DecodeDescriptor(frame(DescriptorName, append([]byte(header), input...)))
+		_, _ = DecodeAnnouncement("name", frame("name", append([]byte(header), input...)))
 		if r, err := DecodeRound("name", frame("name", append([]byte(header), input...)), nil); err == nil && r.Shards <= 0 {
 			t.Errorf("accepted %+v", r)
 		}

@@ -21,8 +21,8 @@ func Copies(name string) []string { return []string{name, name + copySuffix} }
 // pages of a listing.
 const copySuffix = "_copy"
 
-// AnnouncementPrefix begins the names of the announcements. An announcement has the String of a chain, for a reader whose
-// listing is stale. It needs no checksum, because the reader checks that the chain exists.
+// AnnouncementPrefix begins the names of the announcements. An announcement names a chain, for a reader whose
+// listing is stale.
 const AnnouncementPrefix = "chains/"
 
 // AnnouncementName returns the name of an announcement. They are numbered from 0.

@@ -33,6 +33,28 @@ func DecodeDescriptor(object []byte) (d Descriptor, err error) {
 	return d, err
 }
 
+type announcement struct {
+	Chain string `json:"chain"`
+}
+
+// EncodeAnnouncement returns the object that announces a chain under a name.
+func EncodeAnnouncement(name string, c Chain) []byte {
+	return encodeJSON(name, announcement{c.String()})
+}
+
+// DecodeAnnouncement parses the object. It fails like Verify.
+func DecodeAnnouncement(name string, object []byte) (Chain, error) {
+	var a announcement
+	if err := decodeJSON(name, object, &a); err != nil {
+		return 0, err
+	}
+	c, ok := ParseChain(a.Chain)
+	if !ok {
+		return 0, errs.New(errs.Corrupt, "it names no chain")
+	}
+	return c, nil
+}
+
 // A RunID is the random name of a run.
 type RunID string
 

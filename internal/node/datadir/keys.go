@@ -108,7 +108,7 @@ func LoadCredentials(data string, clock func() time.Time) (*identity.Credentials
 type KeyState struct {
 	Ring  *identity.Ring `json:"ring"` // as last seen, for the times without a quorum; never nil
 	Spare identity.Spare `json:"spare,omitzero"`
-	// Believed is the result of identity.Ring.Reachable, until the node has stored another ring.
+	// Believed is the result of identity.Ring.Reachable, until the node has stored a ring with another authority.
 	Believed []identity.Fingerprint `json:"believed,omitempty"`
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"time"
 
@@ -35,9 +36,9 @@ type Recovered struct {
 	Unreadable []ids.Group
 	// Strangers have joined after this node dropped out of the root group. The recovery takes them for lost.
 	Strangers []ids.NodeID
-	// LastUnusable, unless it is nil, says why this node cannot use its replica of some files, which is the last one.
-	// The recovery then waits until the operator brings the replica back, or gives up its disk.
-	LastUnusable error
+	// DeadDisks are the paths of this node's disks that cannot be read, and have the last replica of some files.
+	// Once started, the node waits until the operator mounts those disks or gives them up.
+	DeadDisks []string
 }
 
 // A RecoveredReplica may continue its group if no other current replica remains.
@@ -54,7 +55,7 @@ type RecoveredReplica struct {
 // If the remaining nodes are a quorum, Recover leaves the removal to them: see Dir.Forced. Otherwise
 // it changes the node's view state by force. It fails with errs.Invalid if
 // there is nothing to do, or if the cluster would continue without any replica of the namespace. It fails with
-// errs.Corrupt if this node has the last replica of the namespace, and has lost its log.
+// errs.Corrupt if this node has the last replica of a shard, and has lost its log, other than with Recovered.DeadDisks.
 //
 // Recover first passes its result to approve, and changes nothing unless that returns true. If it is
 // interrupted after that, it must be repeated with at least the same lost nodes.
@@ -107,14 +108,8 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 		r.Holders = append(r.Holders, without(records[g].Holders(), r.Holders)...)
 	}
 	slices.Sort(r.Holders)
-	if err := i.checkLastReplica(r, layout.OwnerOf(ids.Namespace), records); err != nil {
+	if r.DeadDisks, err = i.checkLastReplicas(r, layout, records); err != nil {
 		return r, err
-	}
-	for _, g := range slices.Compact(slices.Sorted(slices.Values(layout.Owner))) {
-		r.LastUnusable = cmp.Or(r.LastUnusable, i.checkLastReplica(r, g, records))
-	}
-	if r.Quorum && r.LastUnusable != nil { // dfs node remove --force needs no recovery
-		return r, r.LastUnusable
 	}
 	if ok, err := approve(r); !ok {
 		return r, err
@@ -322,6 +317,25 @@ func (id Identity) CheckData(
 		}
 	}
 	return stale, gone, nil
+}
+
+// checkLastReplicas is checkLastReplica for all groups with files. It returns Recovered.DeadDisks instead of failing,
+// unless the namespace is on such a disk, or a quorum remains and can give the disk up without a recovery.
+func (i *Inspection) checkLastReplicas(
+	r Recovered, layout placement.Layout, records map[ids.Group]arbiter.Record,
+) (deadDisks []string, _ error) {
+	for _, g := range slices.Compact(slices.Sorted(slices.Values(layout.Owner))) {
+		err := i.checkLastReplica(r, g, records)
+		if err == nil {
+			continue
+		}
+		disk := i.disks.entry(i.disks.Replicas[g])
+		if _, dead := os.ReadDir(disk.root()); dead == nil || g == layout.OwnerOf(ids.Namespace) || r.Quorum {
+			return nil, err
+		}
+		deadDisks = append(deadDisks, disk.Path)
+	}
+	return slices.Compact(slices.Sorted(slices.Values(deadDisks))), nil
 }
 
 // checkLastReplica fails if a group would remain only on this node, and its replica there has no usable log.

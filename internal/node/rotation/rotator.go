@@ -187,9 +187,14 @@ func (k *Rotator) store(r *identity.Ring, spare identity.Spare) error {
 	if spare.Purpose == k.spare.Purpose && bytes.Equal(encodeRing(r), encodeRing(k.Ring())) {
 		return nil
 	}
-	if err := k.host.SaveKeyState(datadir.KeyState{Ring: r, Spare: spare}); err != nil {
+	state := datadir.KeyState{Ring: r, Spare: spare}
+	if r.Generation() == k.Ring().Generation() { // a later authority has ended the trust in forgotten ones
+		state.Believed = k.believed
+	}
+	if err := k.host.SaveKeyState(state); err != nil {
 		return err
 	}
+	k.believed = state.Believed
 	k.spare = spare
 	k.publish(r)
 	return nil
