@@ -285,7 +285,11 @@ func TestNoDescriptors(t *testing.T) {
 	if _, err := unix.Write(client, rpc.Frame(nil)); err != nil {
 		t.Fatal(err)
 	}
-	if n, err := unix.Poll(answer, int(Timeout.Milliseconds())); n != 1 {
+	n, err := unix.Poll(answer, int(Timeout.Milliseconds()))
+	for err == unix.EINTR { // the runtime preempts with signals
+		n, err = unix.Poll(answer, int(Timeout.Milliseconds()))
+	}
+	if n != 1 {
 		t.Errorf("no answer when there are descriptors again: %d, %v", n, err)
 	}
 }
