@@ -96,4 +96,5 @@
 //	    peer that lacks it. That peer has been rolled back, and the replica may have the last copy.
 //	G22 A node sends no operation that it cannot decode. A replica whose log has such an operation applies
 //	    all earlier operations and then halts.
+//	G23 A replica that leaves keeps its rings until some node has installed a later view, unless it is evicted.
 package shards

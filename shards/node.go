@@ -56,6 +56,7 @@ type Node struct {
 	demoter     *demoter
 	reconfig    *reconfigurer
 	arbitration *Arbitration
+	leaving     bool // see Leave
 
 	// Catching up.
 	fetcher       *logFetcher

@@ -23,6 +23,9 @@ func (n *Node) Step() (again bool) {
 	n.loop.RunEvents()
 	if n.Err() == nil {
 		n.tick()
+		n.leaveWhenDue()
+	}
+	if n.Err() == nil {
 		n.openWhenDue()
 		n.resumeCatchUp()
 	}

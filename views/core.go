@@ -236,6 +236,16 @@ func (c *Core) Connected() []ids.NodeID {
 // there is none.
 func (c *Core) Incarnation(node ids.NodeID) uint32 { return c.states[node].Member.Incarnation }
 
+// LatestView returns the highest number of a view that this node or a connected one has installed.
+func (c *Core) LatestView() ids.ViewID {
+	latest := c.durable.View.ID
+	// In any order: the result is a maximum.
+	for _, s := range c.states {
+		latest = max(latest, s.Installed)
+	}
+	return latest
+}
+
 // Number returns the number of the ballot that this node follows, and whether its log is complete
 // for that ballot. Only a complete log may serve a peer's Fetch.
 func (c *Core) Number() (number uint64, complete bool) {

@@ -114,7 +114,7 @@ func (k *placer) step(ctx context.Context, in arbiter.DiskInput) (acted bool, _ 
 	}
 	switch {
 	case k.chore != nil && tasks.Closed(k.chore.done):
-		return true, k.finishChore()
+		return true, k.finishChore(ctx)
 	case action == arbiter.Create && k.scheduler.Now() >= k.restUntil:
 		return true, k.store.Assign(k.id, in.Target)
 	case action >= arbiter.Replace && k.scheduler.Now() >= k.restUntil:
@@ -217,7 +217,7 @@ func (k *placer) verify(ctx context.Context, r *Replica) error {
 }
 
 // finishChore uses the result of the chore.
-func (k *placer) finishChore() (err error) {
+func (k *placer) finishChore(ctx context.Context) (err error) {
 	c := k.chore
 	k.chore = nil
 	c.cancel()
@@ -228,8 +228,8 @@ func (k *placer) finishChore() (err error) {
 	case c.err != nil:
 		err = c.err
 	case c.moves:
-		k.stop()
-		err = c.finish(true)
+		k.leave(ctx)
+		err = c.finish(ctx.Err() == nil)
 	default:
 		err = k.store.DropLeftovers(k.id)
 	}
@@ -253,6 +253,15 @@ func (k *placer) endChore() {
 	if c.finish != nil { // cannot fail
 		_ = c.finish(false) // nor can this
 	}
+}
+
+// leave is like stop, but first lets the replica leave its group (RH5), unless ctx ends.
+func (k *placer) leave(ctx context.Context) {
+	if s := k.supervisor; s != nil {
+		s.leave()
+		k.scheduler.Select(ctx, 0, s.done, s.usable.Done(), nil)
+	}
+	k.stop()
 }
 
 // stop ends the chore and the supervisor. It waits until the replica is closed, unless its disk stops working.

@@ -41,9 +41,10 @@ type supervisor struct {
 	// These are shared with the placer.
 	link   link
 	woken  chan<- struct{}
-	usable context.Context // ends when the disk stops working
-	cancel context.CancelFunc
-	done   chan struct{} // closed when the supervisor has ended
+	usable context.Context    // ends when the disk stops working
+	cancel context.CancelFunc // ends the supervisor at once
+	leave  context.CancelFunc // ends it once the replica has left its group; see shards.Node.Leave
+	done   chan struct{}      // closed when the supervisor has ended
 
 	state   *datadir.GroupState // nil if it must be read again
 	replica *Replica            // nil unless the engine has started and is not closed yet
@@ -74,13 +75,15 @@ func startSupervisor(h *Host, g ids.Group, woken chan<- struct{}) *supervisor {
 		return nil
 	}
 	ctx, cancel := context.WithCancel(context.Background())
+	staying, leave := context.WithCancel(ctx)
 	k := &supervisor{
 		host: h, id: g, dir: dir, scheduler: h.cfg.Scheduler, log: h.cfg.Logger.With("group", g),
 		core: arbiter.Core{Self: h.cfg.Self}, registered: registered{host: h, id: g},
-		changed: make(chan struct{}, 1), woken: woken, usable: usable, cancel: cancel, done: make(chan struct{}),
+		changed: make(chan struct{}, 1), woken: woken, usable: usable,
+		cancel: cancel, leave: leave, done: make(chan struct{}),
 	}
 	k.scheduler.Go(func() {
-		k.run(ctx)
+		k.run(ctx, staying)
 		release()
 		close(k.done)
 		tasks.Poke(woken)
@@ -88,20 +91,38 @@ func startSupervisor(h *Host, g ids.Group, woken chan<- struct{}) *supervisor {
 	return k
 }
 
-// run keeps the replica until ctx ends or it has been deleted.
-func (k *supervisor) run(ctx context.Context) {
-	for gone := false; !gone && ctx.Err() == nil; {
+// run keeps the replica until staying ends or the replica has been deleted. A running replica then leaves its
+// group, unless ctx ends too.
+func (k *supervisor) run(ctx, staying context.Context) {
+	for gone := false; !gone && staying.Err() == nil; {
 		var err error
-		if gone, err = k.step(ctx); err != nil {
-			k.backOff(ctx, err)
+		if gone, err = k.step(staying); err != nil {
+			k.backOff(staying, err)
 		}
 	}
+	err := k.leaveGroup(ctx)
 	if k.replica != nil {
 		k.replica.stop()
-		if err := k.reap(); err != nil && k.usable.Err() == nil {
-			k.log.Error("the replica did not stop cleanly", "err", err)
+		err = errors.Join(err, k.reap())
+	}
+	if err != nil && k.usable.Err() == nil {
+		k.log.Error("the replica did not stop cleanly", "err", err)
+	}
+}
+
+// leaveGroup supervises a running replica until it has left its group and is closed, or until ctx ends. The
+// view change needs a supervisor like any other: to register its trim, or to take the group over.
+func (k *supervisor) leaveGroup(ctx context.Context) error {
+	if k.replica == nil || ctx.Err() != nil {
+		return nil
+	}
+	k.replica.Engine.Leave()
+	for k.replica != nil && ctx.Err() == nil {
+		if _, err := k.step(ctx); err != nil {
+			return err
 		}
 	}
+	return nil
 }
 
 // backOff reports a failure and waits (RH2).
@@ -367,7 +388,7 @@ func (k *supervisor) repair(r *Replica, cause error) error {
 	}
 	closeErr := r.close()
 	k.state = nil
-	if cause == nil || errors.Is(cause, shards.ErrSalvaged) {
+	if cause == nil || errors.Is(cause, shards.ErrSalvaged) || errors.Is(cause, shards.ErrLeft) {
 		return closeErr
 	}
 	if errors.Is(cause, errs.RolledBack) && errors.As(cause, &k.diverged) {

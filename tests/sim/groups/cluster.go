@@ -74,7 +74,6 @@ type cluster struct {
 	onStart     func(*process) // starts the applications of a process
 	onKill      func(*process)
 	onFenced    func(*process, error)
-	onLostRing  func()                                          // see shelf.stoppedInViewChange
 	onAdvance   func(*process, placement.Move)                  // runs in the task that has stored the move's phase
 	onRecreated func(placement.Move)                            // the destination of a move without a source has its copy
 	onTakeover  func(g ids.Group, before, after arbiter.Record) // the registry has a new epoch of a group

@@ -23,12 +23,6 @@ type shelf struct {
 	replacing map[ids.Group]ids.Disk
 	changed   tasks.Signal
 
-	// stoppedInViewChange says that a replica had no open view when it last stopped. A replica that stops
-	// forgets the messages that it has received and not delivered. If it does so to move to another disk, and
-	// the group has just lost another member, no member that can be reached may be left with those messages.
-	// The checkers count such a move as a crash.
-	stoppedInViewChange map[ids.Group]bool
-
 	replaced, restored, relocated int
 }
 
@@ -148,9 +142,6 @@ func (d dirs) Copy(ctx context.Context, g ids.Group, to ids.Disk) (func(bool) er
 			delete(d.p.drives[to].leftovers, g)
 			d.p.located[g] = to
 			d.p.relocated++
-			if d.p.stoppedInViewChange[g] {
-				d.p.c.onLostRing()
-			}
 		}
 		return nil
 	}, nil

@@ -186,10 +186,6 @@ func (p *process) runEngine(ctx context.Context, hosted *replicas.Replica) error
 	r.start(hosted.Replica)
 	p.await(func() bool { return (ctx.Err() != nil || r.Engine.Err() != nil) && !r.stepping })
 	p.c.note(p.id, "stops group %d: %v", r.ID, r.Engine.Err())
-	if p.stoppedInViewChange == nil {
-		p.stoppedInViewChange = map[ids.Group]bool{}
-	}
-	p.stoppedInViewChange[r.ID] = !r.Engine.Serving()
 	r.loop.stop()
 	r.stopped, p.replicas = true, slices.DeleteFunc(p.replicas, func(o *replica) bool { return o == r })
 	r.Engine.Close()

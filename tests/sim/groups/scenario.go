@@ -117,7 +117,6 @@ func newScenarioWith(seed uint64, adjust func(s *scenario, p *parameters, nodes 
 	s.cluster = newCluster(p, rng, network, nodes, pick(rng, 1, 1, 2))
 	s.onMilestone, s.onRecreated = s.reach, s.noteEmptied
 	s.onTakeover = s.checkTakeover
-	s.onLostRing = func() { s.crashes = append(s.crashes, s.tick()) }
 	s.onStart, s.onFenced, s.onAdvance = s.startMount, s.checkFenced, s.disturbMove
 	for _, m := range s.machines {
 		m.offset = s.randomOffset()
