@@ -22,8 +22,12 @@ import (
 	"dfs/kubernetes/volumes"
 )
 
-// sweepInterval is how often the Controller looks for the remains of calls that nobody has repeated.
-const sweepInterval = 10 * time.Minute
+const (
+	// sweepInterval is how often the Controller looks for the remains of calls that nobody has repeated.
+	sweepInterval = 10 * time.Minute
+	// sweepBackoff is the pause after a sweep has failed. It doubles with each failure, up to sweepInterval.
+	sweepBackoff = time.Second
+)
 
 // controllerOrder describes the Controller's client. No machine can have its label.
 var controllerOrder = clientlink.Order{Label: Name + "/controller", Manager: true}
@@ -63,9 +67,7 @@ func (c *Controller) ownMount() mounter.Mount {
 func (c *Controller) run(ctx context.Context) {
 	select {
 	case <-c.mounted:
-		for ok := true; ok; ok = tasks.Sleep(ctx, sweepInterval) {
-			c.sweep(ctx)
-		}
+		c.keepSweeping(ctx)
 	case <-ctx.Done():
 	}
 	m := c.ownMount()
@@ -75,19 +77,34 @@ func (c *Controller) run(ctx context.Context) {
 	}
 }
 
+// keepSweeping sweeps until ctx ends. A sweep that fails is repeated soon: the first one after a crash has the most
+// to do, and is also the most likely to fail, because the mount may still have to report the calls that it has lost.
+func (c *Controller) keepSweeping(ctx context.Context) {
+	backoff := sweepBackoff
+	for ctx.Err() == nil {
+		pause := sweepInterval
+		if err := c.sweep(ctx); err == nil {
+			backoff = sweepBackoff
+		} else if ctx.Err() == nil {
+			c.cfg.Logger.Warn("failed to tidy up unfinished volumes", "err", err, "retry in", backoff)
+			pause = backoff
+			backoff = min(2*backoff, sweepInterval)
+		}
+		tasks.Sleep(ctx, pause)
+	}
+}
+
 // sweep tidies up after the calls that were interrupted, and never repeated because their claim is gone.
-func (c *Controller) sweep(ctx context.Context) {
+func (c *Controller) sweep(ctx context.Context) error {
 	s, err := volumes.Open(c.ownMount().Path)
 	if err != nil {
-		return
+		return err
 	}
 	ids, err := s.Unfinished()
 	for _, id := range ids {
 		c.locks.ifFree(id, func() { err = errors.Join(err, s.Tidy(ctx, id, c.revokeAll)) })
 	}
-	if err := errors.Join(err, s.Commit()); err != nil && ctx.Err() == nil {
-		c.cfg.Logger.Warn("failed to tidy up unfinished volumes", "err", err)
-	}
+	return errors.Join(err, s.Commit())
 }
 
 // revokeAll is the volumes.Revoker.

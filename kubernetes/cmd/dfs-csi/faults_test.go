@@ -293,6 +293,38 @@ func TestToken(t *testing.T) {
 	})
 }
 
+// repeat makes a call again while the driver is unavailable, as Kubernetes does. After a crash of the mounter, the
+// first calls of each new controller may report that loss.
+func (w *world) repeat(name string, call func() error) {
+	w.Helper()
+	w.await(name, func() error {
+		err := call()
+		if code := status.Code(err); code != codes.OK && code != codes.Unavailable {
+			w.Fatalf("%s, repeated: %v", name, err)
+		}
+		return err
+	})
+}
+
+func (w *world) listVolumes() error {
+	return errorOf(w.controller.ListVolumes(w.Context(), &csi.ListVolumesRequest{}))
+}
+
+// A sweep that has failed is repeated long before the next one is due.
+func TestFailedSweep(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, 1)
+	w.must(w.listVolumes()) // the mount outlives this controller, so the next one starts without a token
+	w.controller.kill()
+	w.write(w.top+"/deleted/gone/data/file", "")
+	w.must(os.Rename(w.token, w.token+".away"))
+	w.controller.start()
+	w.must(w.listVolumes())
+	w.controller.awaitLog("failed to tidy up .*has no token")
+	w.must(os.Rename(w.token+".away", w.token))
+	w.await("the sweep", func() error { return unless(len(w.leftovers()) == 0, "%q", w.leftovers()) })
+}
+
 // Each call is interrupted by a crash at a random moment, and then repeated.
 func TestCrashes(t *testing.T) {
 	t.Parallel()
@@ -317,17 +349,11 @@ func TestCrashes(t *testing.T) {
 			p.start()
 		}
 		began := time.Now()
-		w.await(name, func() error {
-			err := call()
-			if code := status.Code(err); code != codes.OK && code != codes.Unavailable {
-				t.Fatalf("%s, repeated: %v", name, err)
-			}
-			return err
-		})
+		w.repeat(name, call)
 		if _, ok := took[name]; !ok {
 			took[name] = time.Since(began)
 		} else {
-			w.must(errorOf(w.controller.ListVolumes(t.Context(), &csi.ListVolumesRequest{}))) // it mounts
+			w.repeat("a list", w.listVolumes) // it mounts
 		}
 	}
 	for round := range 1 + *crashRounds {
@@ -364,13 +390,7 @@ func TestCrashes(t *testing.T) {
 	w.must(os.Mkdir(w.dataOf(source)+"/@snapshots/clone-half", 0o755))
 	w.controller.start()
 	w.await("the sweep", func() error {
-		// The snapshot may keep the source at first. And if an earlier round has killed the mounter, the
-		// first calls of a new controller may report that loss once more.
-		err := w.delete(source)
-		if status.Code(err) == codes.Unavailable {
-			return err
-		}
-		w.must(err)
+		w.repeat("a deletion", func() error { return w.delete(source) }) // the snapshot may keep the source at first
 		return unless(len(w.leftovers()) == 0, "%q", w.leftovers())
 	})
 }

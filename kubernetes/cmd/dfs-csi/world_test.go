@@ -247,10 +247,16 @@ func (p *plugin) kill() {
 // awaitFailedRepair waits until the plugin logs that it could not repair the mount of v, for a reason.
 func (p *plugin) awaitFailedRepair(v *csi.Volume, reason string) {
 	p.w.Helper()
-	line := regexp.MustCompile(`failed to repair a mount" volume=` + v.VolumeId + ` .*` + reason)
-	p.w.await("an attempt to repair the mount", func() error {
+	p.awaitLog(`failed to repair a mount" volume=` + v.VolumeId + ` .*` + reason)
+}
+
+// awaitLog waits until the log of the plugin matches a regular expression.
+func (p *plugin) awaitLog(pattern string) {
+	p.w.Helper()
+	line := regexp.MustCompile(pattern)
+	p.w.await("a line in the log", func() error {
 		log, err := os.ReadFile(filepath.Join(p.dir, "log"))
-		return errors.Join(err, unless(line.Match(log), "none has failed with %q", reason))
+		return errors.Join(err, unless(line.Match(log), "none matches %q", pattern))
 	})
 }
 
