@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"context"
 	"errors"
 	"slices"
 	"strings"
@@ -275,6 +276,48 @@ func TestAnnouncementInDoubt(t *testing.T) {
 			}
 			if _, err := open(s).Load(t.Context(), 0); errs.KindOf(err) != errs.Unavailable {
 				t.Errorf("Load: %v", err)
+			}
+		}
+	})
+}
+
+// A lagging store has stale listings of its directories, and perhaps of all objects. Others are current.
+type lagging struct {
+	store.Store
+	hidden     format.Chain
+	staleLists bool
+}
+
+func (s lagging) Dirs(ctx context.Context) ([]string, error) {
+	dirs, err := s.Store.Dirs(ctx)
+	return slices.DeleteFunc(dirs, func(dir string) bool { return dir == s.hidden.String() }), err
+}
+
+func (s lagging) List(ctx context.Context, prefix string) ([]store.Object, error) {
+	listed, err := s.Store.List(ctx, prefix)
+	return slices.DeleteFunc(listed, func(o store.Object) bool {
+		recent := strings.HasPrefix(o.Name, s.hidden.Prefix()) || o.Name == format.AnnouncementName(1)
+		return recent && s.staleLists && prefix == ""
+	}), err
+}
+
+// BA6: a listing that has an unreadable announcement does not vouch for another listing.
+func TestListedAnnouncementInDoubt(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		m.startBackup(settings)
+		m.addRounds(1)
+		current := format.Chain(m.sync(true).Chain)
+		name := format.AnnouncementName(1)
+		damaged := m.store.clone()
+		damaged.objects[name] = damaged.objects[format.AnnouncementName(0)]
+		for _, s := range []*memStore{damaged, m.store.clone().fail(store.ErrInternal, name)} {
+			chains, err := archive.ListChains(t.Context(), lagging{open(s).Store, current, false}, 0)
+			if err != nil || !slices.Contains(chains, current) {
+				t.Errorf("with stale directories: %v, %v; want %v among them", chains, err, current)
+			}
+			chains, err = archive.ListChains(t.Context(), lagging{open(s).Store, current, true}, 0)
+			if errs.KindOf(err) != errs.Unavailable {
+				t.Errorf("with a stale listing of all objects too: %v, %v", chains, err)
 			}
 		}
 	})

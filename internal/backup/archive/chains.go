@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strings"
 
 	"dfs/internal/backup/format"
 	"dfs/internal/backup/store"
@@ -22,9 +23,17 @@ func ListChains(ctx context.Context, s store.Store, known format.Chain) (found [
 	if err != nil {
 		return nil, err
 	}
-	candidates, _, err := readAnnouncements(ctx, s)
+	latest, err := readAnnouncements(ctx, s)
 	if err != nil {
 		return nil, err
+	}
+	candidates := latest.named
+	if latest.doubtful != "" {
+		listed, err := latest.chainsBeside(ctx, s)
+		if err != nil {
+			return nil, err
+		}
+		candidates = append(candidates, listed...)
 	}
 	if known != 0 {
 		candidates = append(candidates, known)
@@ -57,20 +66,30 @@ func Announce(ctx context.Context, s store.Store, id format.Chain) error {
 }
 
 func announce(ctx context.Context, s store.Store, id format.Chain) error {
-	latest, free, err := readAnnouncements(ctx, s)
-	if err != nil || len(latest) > 0 && latest[len(latest)-1] == id {
+	latest, err := readAnnouncements(ctx, s)
+	if named := latest.named; err != nil || len(named) > 0 && named[len(named)-1] == id {
 		return err
 	}
-	name := format.AnnouncementName(free)
+	name := format.AnnouncementName(latest.free)
 	return s.Create(ctx, name, format.EncodeAnnouncement(name, id), nil)
 }
 
-// readAnnouncements returns the chains of the last listed announcement and of all later ones, and the
-// number after those. A lifecycle rule may have deleted earlier announcements, or all of them.
-func readAnnouncements(ctx context.Context, s store.Store) (latest []format.Chain, free int, _ error) {
+// announcements is what the last listed announcement and all later ones say.
+type announcements struct {
+	named []format.Chain
+	free  int // the number after them
+
+	// doubtful is the name of the last one if that is damaged or unreadable, and cause says why.
+	doubtful string
+	cause    error
+}
+
+// readAnnouncements fails with errs.Unavailable if it cannot read an announcement that is not listed. A
+// lifecycle rule may have deleted earlier announcements, or all of them.
+func readAnnouncements(ctx context.Context, s store.Store) (latest announcements, _ error) {
 	listed, err := s.List(ctx, format.AnnouncementPrefix)
 	if err != nil {
-		return nil, 0, err
+		return latest, err
 	}
 	starts := []int{0}
 	for _, o := range listed {
@@ -79,42 +98,72 @@ func readAnnouncements(ctx context.Context, s store.Store) (latest []format.Chai
 		}
 	}
 	for _, start := range slices.Backward(starts) {
-		latest, free, err = readAnnouncementsFrom(ctx, s, start, listed)
-		if free > start || err != nil { // otherwise the listing has shown a deleted object
+		latest, err = readAnnouncementsFrom(ctx, s, start, listed)
+		if latest.free > start || err != nil { // otherwise the listing has shown a deleted object
 			break
 		}
 	}
-	return latest, free, err
+	return latest, err
 }
 
 // readAnnouncementsFrom is readAnnouncements from one number on.
-//
-// It skips a listed announcement that is damaged, archived or unreadable, because the listing then has
-// the older objects of that chain too. Only an unlisted announcement is a sign of a stale listing.
 func readAnnouncementsFrom(
 	ctx context.Context, s store.Store, number int, listed []store.Object,
-) (named []format.Chain, free int, _ error) {
+) (announcements, error) {
 	c := &chain{Archive: &Archive{Store: s}}
-	for ; ; number++ {
-		name := format.AnnouncementName(number)
+	for a := (announcements{free: number}); ; a.free++ {
+		name := format.AnnouncementName(a.free)
 		o, found, err := c.find(ctx, name)
 		var id format.Chain
 		if found {
 			id, err = readListed(ctx, c, o, format.DecodeAnnouncement)
 		}
-		isListed := slices.ContainsFunc(listed, func(o store.Object) bool { return o.Name == name })
 		switch {
 		case !found && err == nil, store.Judge(err) == store.Gone:
-			return named, number, nil
+			return a, nil
 		case err == nil:
-			named = append(named, id)
+			a.named = append(a.named, id)
+			a.doubtful = ""
 		case !concernsOneObject(err) && errs.KindOf(err) != errs.NotSupported:
-			return nil, 0, err
-		case !isListed:
-			err = errs.New(errs.Unavailable, "cannot tell which chain is the latest: %v", err)
-			return nil, 0, hint.Add(err, "try again later, or name a chain with --chain")
+			return a, err
+		case !isListed(listed, name):
+			return a, chainInDoubt(err)
+		case store.Judge(err) == store.Archived: // a lifecycle rule acts long after listings show the chain
+			a.doubtful = ""
+		default:
+			a.doubtful = name
+			a.cause = err
 		}
 	}
+}
+
+// chainsBeside returns the chains in a listing that has the doubtful announcement, and so also the older
+// objects of its chain. That takes a listing of the whole store, because each listing may lag on its own.
+func (a announcements) chainsBeside(ctx context.Context, s store.Store) (chains []format.Chain, _ error) {
+	all, err := s.List(ctx, "")
+	if err != nil {
+		return nil, err
+	}
+	if !isListed(all, a.doubtful) {
+		return nil, chainInDoubt(a.cause)
+	}
+	for _, o := range all {
+		dir, _, _ := strings.Cut(o.Name, "/")
+		if id, ok := format.ParseChain(dir); ok && !slices.Contains(chains, id) {
+			chains = append(chains, id)
+		}
+	}
+	return chains, nil
+}
+
+func isListed(listed []store.Object, name string) bool {
+	return slices.ContainsFunc(listed, func(o store.Object) bool { return o.Name == name })
+}
+
+// chainInDoubt returns the error for a stale listing, together with an announcement that cannot be read.
+func chainInDoubt(cause error) error {
+	err := errs.New(errs.Unavailable, "cannot tell which chain is the latest: %v", cause)
+	return hint.Add(err, "try again when the listings of the store have caught up")
 }
 
 // HasChain reports whether a store has any object of a chain. A stale listing cannot hide a chain

@@ -21,6 +21,6 @@
 //	     and admits no other, until group.Replica.Rewind has succeeded. This holds across restarts.
 //	RH4  A disk that does not work affects only the replicas on it, even if calls to it never return.
 //	     Once the placer has left such a replica behind, it sends no message and answers no request.
-//	RH5  A replica that moves to another disk stops only after it has left its group. So no operation that
-//	     has returned is lost, even if all replicas move at once.
+//	RH5  A replica that moves to another disk stops only after it has left its group. So moves between
+//	     disks that work lose no operation that has returned, even if all replicas move at once.
 package replicas
