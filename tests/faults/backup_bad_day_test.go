@@ -103,7 +103,7 @@ func (d *badDay) upload() {
 	d.changeWeather()
 	c.command(1, 0, "backup", "init", d.location.Target, "--recipient", d.key.recipient, "--interval", "200ms",
 		"--check", []string{"0", "1s"}[d.rng.IntN(2)])
-	for round := range 6 {
+	for round, event := range d.rng.Perm(6) {
 		for i := range 3 {
 			data := make([]byte, d.rng.IntN(1<<(8+d.rng.IntN(15))))
 			rand.NewChaCha8([32]byte{byte(round), byte(i)}).Read(data)
@@ -115,6 +115,7 @@ func (d *badDay) upload() {
 			}
 		}
 		c.inMount(1, "sync file*")
+		d.disturb(c, event)
 		c.command(1, 0, "backup", "sync", fmt.Sprint("--full=", round == 3 && d.rng.IntN(2) == 0))
 		if d.rng.IntN(3) == 0 {
 			d.archive("")
@@ -125,6 +126,21 @@ func (d *badDay) upload() {
 		d.t.Errorf("the status is %+v", b)
 	}
 	c.stop(1)
+}
+
+// disturb lets one of the other mechanisms of the cluster act while the uploads meet faults. Larger events do nothing.
+func (d *badDay) disturb(c *cluster, event int) {
+	switch event {
+	case 0:
+		c.inMount(1, "dfs snapshot create kept .")
+	case 1: // a part of the file may have been uploaded
+		c.inMount(1, "head -c 4M /dev/urandom >secret; sync secret; sleep 0.2; rm secret; dfs purge secret --yes")
+	case 2: // the backup must have just those calls that the node has kept
+		c.inMount(1, "for i in 1 2 3 4 5 6 7 8; do head -c 300K /dev/urandom >unsynced$i; done")
+		c.kill(1)
+		c.restart(1)
+		c.inMount(1, `find . -name 'unsynced*' -exec cp {} "$1" \;`, d.want)
+	}
 }
 
 var (
