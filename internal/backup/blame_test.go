@@ -323,6 +323,28 @@ func TestListedAnnouncementInDoubt(t *testing.T) {
 	})
 }
 
+// Verify names a damaged announcement until a full backup has added a later one.
+func TestVerifyAnnouncement(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		m.startBackup(settings)
+		m.addRounds(1)
+		name := format.AnnouncementName(0)
+		unreadable := m.store.clone().fail(store.ErrInternal, name)
+		if v, err := open(unreadable).Verify(t.Context(), 0, 0); !errors.Is(err, store.ErrInternal) || len(v.Problems) > 0 {
+			t.Errorf("with an unreadable announcement: %+v, %v", v, err)
+		}
+		m.store.change(func() { m.store.objects[name] = m.store.objects[name][1:] })
+		v, err := open(m.store).Verify(t.Context(), 0, 0)
+		if m.must(err); len(v.Problems) != 1 || !strings.Contains(v.Problems[0], name) || v.Current != "" {
+			t.Errorf("with a damaged announcement: %+v", v)
+		}
+		m.sync(true)
+		if v, err := open(m.store).Verify(t.Context(), 0, 0); err != nil || len(v.Problems) > 0 {
+			t.Errorf("after a full backup: %+v, %v", v, err)
+		}
+	})
+}
+
 // BS5: the older chain stays if an unreadable note may show that the current chain has lost its last round.
 func TestNoExpiryInDoubt(t *testing.T) {
 	simulate(t, func(t *testing.T, m *model) {

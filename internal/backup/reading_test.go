@@ -69,7 +69,8 @@ func testDamagedObject(t *testing.T, stripes bool) {
 			}
 			for _, keys := range []format.Identities{nil, {quickKey{}}} {
 				v, err := (&archive.Archive{Store: s, Keys: keys, InMemory: true}).Verify(t.Context(), format.Chain(b.Chain), b.Rounds)
-				if err == nil && len(v.Problems) == 0 && isAnnouncement(name) {
+				mayLack := s.objects[name] == nil && strings.HasPrefix(name, format.AnnouncementPrefix) // 0.2.0 writes none
+				if err == nil && len(v.Problems) == 0 && mayLack {
 					continue
 				}
 				if err != nil || len(v.Problems) != 1 || !strings.Contains(v.Problems[0], "/target/"+name+" is") {
@@ -537,9 +538,6 @@ func TestOldChainIsBeingDeleted(t *testing.T) {
 	})
 }
 
-// isAnnouncement reports whether an object only adds to a listing, so that Verify ignores it.
-func isAnnouncement(name string) bool { return strings.HasPrefix(name, format.AnnouncementPrefix) }
-
 // BA6: an object with a bad sector is named, and its copy serves. But the fault may pass, so no reader calls
 // the object damaged or a file lost. An extraction, which can be repeated, brings back the other files.
 func TestObjectCannotBeRead(t *testing.T) {
@@ -558,7 +556,7 @@ func TestObjectCannotBeRead(t *testing.T) {
 				return nil
 			}
 			v, err := open(s).Verify(t.Context(), 0, 0)
-			if strings.Contains(fmt.Sprint(err), bad) == isAnnouncement(bad) || len(v.Problems) > 0 {
+			if !strings.Contains(fmt.Sprint(err), bad) || len(v.Problems) > 0 {
 				t.Errorf("Verify with %s: %+v, %v", bad, v, err)
 			}
 			isPack := strings.Contains(bad, "/data/")

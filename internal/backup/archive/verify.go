@@ -129,6 +129,9 @@ func (a *Archive) Verify(ctx context.Context, current format.Chain, rounds int) 
 			v.archived = append(v.archived, c.note.archived)
 		}
 	}
+	if err == nil && a.Chain == 0 {
+		err = v.checkAnnouncement(ctx, a.Store)
+	}
 	if meaning := store.Judge(err); err != nil && meaning != store.Again && meaning != store.Denied {
 		return nil, err
 	}
@@ -154,6 +157,16 @@ func (v *verifier) skips(name string, err error) bool {
 		return false
 	}
 	return true
+}
+
+// checkAnnouncement checks the last announcement, which is the only one that a reader needs. Like a damaged note,
+// it does not go into v.Current: the chains are whole without it.
+func (v *verifier) checkAnnouncement(ctx context.Context, s store.Store) error {
+	latest, err := readAnnouncements(ctx, s)
+	if err == nil && latest.doubtful != "" && concernsOneObject(latest.cause) && !v.skips(latest.doubtful, latest.cause) {
+		v.Problems = append(v.Problems, latest.cause.Error())
+	}
+	return err
 }
 
 // hasExpired reports whether the cluster has begun to delete a chain since it was listed.
