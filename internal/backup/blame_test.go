@@ -18,6 +18,8 @@ import (
 
 // These tests let a store fail for some objects, while it answers for the others.
 
+func isAnnouncement(name string) bool { return strings.HasPrefix(name, format.AnnouncementPrefix) }
+
 // fail makes all requests for some names fail.
 func (s *memStore) fail(answer error, names ...string) *memStore {
 	s.change(func() {
@@ -66,7 +68,7 @@ func TestOneObjectFailsForEver(t *testing.T) {
 		for i, bad := range names {
 			s := without(i)
 			isNote := strings.Contains(bad, "/idle/")
-			isHint := isNote || isAnnouncement(bad) // Verify reads only the latest note
+			isHint := isNote || isAnnouncement(bad) // Verify reads only the latest of each
 			isNeeded := strings.HasPrefix(bad, current.PackPrefix())
 
 			result, err := m.checkExtracted(open(s), 0)

@@ -59,7 +59,7 @@ var backups = []mutant{
 	one("a reader trusts the listing of the packs", "./internal/backup TestStaleListing", archive+"read.go",
 		"if !c.listsAllOf(run) {", "if false {"),
 	one("a reader trusts the listing of the chains", "./internal/backup TestStaleListing", archive+"chains.go",
-		"named = append(named, id)", "_ = id"),
+		"a.named = append(a.named, id)", "_ = id"),
 	one("a page of a proxy passes for an answer of the store", "./internal/backup TestProxyAnswersForAll", archive+"blame.go",
 		"_, err = format.DecodeDescriptor(object)", "_ = object"),
 	one("a pack in doubt makes a torn copy look whole", "./internal/backup TestTornCopyInDoubt", archive+"whole.go",
