@@ -26,6 +26,7 @@ type sharing struct {
 	s        *scenario
 	current  [sharedFiles]namespace.FileRef
 	returned map[ids.Ino][]*sharedWrite
+	applied  map[ids.Ino][]*sharedWrite
 	writes   map[*operation]*sharedWrite
 	revoked  map[ids.NodeID]time.Duration // when each mount has last lost its rights
 
@@ -43,6 +44,7 @@ type sharedWrite struct {
 	began, returned time.Duration
 	buffered        bool
 	overwrites      bool           // it writes the first byte; the others append
+	aloneUntil      hlc.Timestamp  // see contents.Write
 	follows         []*sharedWrite // the writes that had returned when it began
 
 	at   hlc.Timestamp // 0 until it is applied
@@ -75,7 +77,7 @@ func newRightsScenario(seed uint64) *scenario {
 	s.duration = 6 * time.Second
 	g := &sharing{
 		s: s, returned: map[ids.Ino][]*sharedWrite{}, writes: map[*operation]*sharedWrite{},
-		revoked: map[ids.NodeID]time.Duration{},
+		applied: map[ids.Ino][]*sharedWrite{}, revoked: map[ids.NodeID]time.Duration{},
 	}
 	for i := range sharedFiles {
 		g.current[i] = namespace.FileRef{Home: ids.RootIno + ids.Ino(i/2), Ino: leasedFiles + ids.Ino(i)}
@@ -297,6 +299,7 @@ func (t *sharer) write(w *worker, ref namespace.FileRef) {
 	until := t.rights.AloneUntil(ref)
 	op := pick[contents.Op](w.rng, contents.Append{Ino: ref.Ino}, contents.Write{Ino: ref.Ino, AloneUntil: until})
 	_, write.overwrites = op.(contents.Write)
+	write.aloneUntil = until
 	encoded := contents.WithAuthor(op.Encode(), ids.Author{Node: w.id})
 	t.file(ref.Ino).buffering = until != 0
 	if until != 0 && w.rng.IntN(4) == 0 {
@@ -352,6 +355,7 @@ func (g *sharing) onEffect(r index.Reader, e *effect) {
 		return
 	}
 	write.at = e.at
+	g.applied[write.file] = append(g.applied[write.file], write)
 	if write.overwrites {
 		g.checkNotLate(write)
 	} else {
@@ -395,12 +399,21 @@ func (g *sharing) checkSeen(what string, writes []*sharedWrite, ctime hlc.Timest
 }
 
 // counts reports whether every later call must see a write. That excludes what a crash may have lost,
-// and what a mount had buffered when it stopped or lost its rights.
+// what a mount had buffered when it stopped or lost its rights, and what the shard refuses.
 func (g *sharing) counts(write *sharedWrite) bool {
 	g.noteCrashes()
 	m := write.mount
-	excused := m.dead || m.router.Err() != nil || g.revoked[m.id] >= write.returned
+	excused := m.dead || m.router.Err() != nil || g.revoked[m.id] >= write.returned || g.isOvertaken(write)
 	return write.began >= g.calmFrom && !(write.buffered && excused)
+}
+
+// isOvertaken reports whether the shard refuses an overwrite, because a write that another mount had begun earlier
+// has arrived just before it. A real mount then repeats its write or reports ESTALE (LE13). This model has no
+// outbox, and does neither.
+func (g *sharing) isOvertaken(write *sharedWrite) bool {
+	return write.overwrites && write.at == 0 && slices.ContainsFunc(g.applied[write.file], func(other *sharedWrite) bool {
+		return other.mount != write.mount && other.began < write.began && other.at > write.aloneUntil
+	})
 }
 
 func (g *sharing) noteCrashes() {
