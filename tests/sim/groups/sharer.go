@@ -407,11 +407,12 @@ func (g *sharing) counts(write *sharedWrite) bool {
 	return write.began >= g.calmFrom && !(write.buffered && excused)
 }
 
-// isOvertaken reports whether the shard refuses an overwrite, because a write that another mount had begun earlier
-// has arrived just before it. A real mount then repeats its write or reports ESTALE (LE13). This model has no
-// outbox, and does neither.
+// isOvertaken reports whether the shard has refused a write, because one that another mount had begun earlier has
+// arrived just before it. A real mount then repeats its write, unless the namespace has a new view (LE13). This
+// model has no outbox to do that.
 func (g *sharing) isOvertaken(write *sharedWrite) bool {
-	return write.overwrites && write.at == 0 && slices.ContainsFunc(g.applied[write.file], func(other *sharedWrite) bool {
+	refused := slices.ContainsFunc(write.effects, func(e *effect) bool { return e.kind == errs.Stale })
+	return refused && slices.ContainsFunc(g.applied[write.file], func(other *sharedWrite) bool {
 		return other.mount != write.mount && other.began < write.began && other.at > write.aloneUntil
 	})
 }
