@@ -356,6 +356,7 @@ func TestSameSeedSameRun(t *testing.T) {
 	}
 }
 
+// RH5: TestDisks is TestSim with replicas that move between disks, which also hang and fill up.
 func TestDisks(t *testing.T) {
 	var relocated, replaced, restored int
 	for round := range uint64(8) { // about one run in thirty restores a replica

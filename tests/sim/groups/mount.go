@@ -314,7 +314,8 @@ func (w *worker) finish(c pendingCall) {
 	}
 	w.check(err, "an operation")
 	w.past = result.Timestamp
-	if result.Kind != errs.OK && len(result.Body) == 0 && c.refusable() {
+	refused := result.Kind != errs.OK && len(result.Body) == 0
+	if refused && (c.refusable() || w.s.striping.followsFailure(c.operation, result.Kind)) {
 		return
 	}
 	if len(result.Body) < tagLen {

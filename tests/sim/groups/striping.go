@@ -13,6 +13,7 @@ import (
 	"dfs/internal/fs/stripe"
 	"dfs/internal/index"
 	"dfs/internal/leaf/dataformat"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/shards/group"
@@ -269,6 +270,22 @@ func (y *striping) submit(w *worker, o *operation) (state.Call, error) {
 	}
 	defer room.Release()
 	return w.outbox.Write(ctx, write)
+}
+
+// followsFailure reports whether an Outbox may fail a write with a kind, because an earlier write of the mount to
+// the same file has failed so (OX2). That happens to the files of a lost shard. y may be nil.
+func (y *striping) followsFailure(o *operation, kind errs.Kind) bool {
+	if y == nil || len(o.data) == 0 {
+		return false
+	}
+	fileOf := func(o *operation) ids.Ino {
+		op, _ := contents.Decode(o.op)
+		return op.Footprint().Written
+	}
+	return slices.ContainsFunc(o.mount.operations, func(earlier *operation) bool {
+		failed := slices.ContainsFunc(earlier.effects, func(e *effect) bool { return e.kind == kind })
+		return failed && earlier.id < o.id && len(earlier.data) > 0 && fileOf(earlier) == fileOf(o)
+	})
 }
 
 // writeOf returns the write that an Outbox encodes as an operation with its label. The write merges with no other.
