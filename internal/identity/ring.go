@@ -113,6 +113,18 @@ func (r *Ring) Reachable(node ids.NodeID, generation int) (_ *Ring, believed []F
 	return RingOf(charters), believed
 }
 
+// IsOrphaned reports whether the ring has a later authority than that of the given generation, and none of members
+// has its key or can unseal it. A node gets a key of its own for an authority only together with that of the authority.
+//
+// Suppose that a node has missed a rotation, and then receives the new ring through a link from before. All nodes
+// with the new key are lost before it has asked for that key. After the forced recovery, the registry has a ring that
+// no survivor can follow.
+func (r *Ring) IsOrphaned(generation int, members []ids.NodeID) bool {
+	return r.Generation() > generation && !slices.ContainsFunc(members, func(node ids.NodeID) bool {
+		return r.Nodes[node].Made == r.Generation()
+	})
+}
+
 // Witnesses returns the nodes that have started, with their keys.
 func (r *Ring) Witnesses() (all []Witness) {
 	for _, node := range slices.Sorted(maps.Keys(r.Nodes)) {

@@ -162,7 +162,7 @@ func (k *Rotator) step(ctx context.Context, snapshot registry.Snapshot) (again b
 			return true, err
 		}
 	}
-	if r, ok := registry.Get[identity.Ring](snapshot, RingKey); ok && r.Generation() >= k.Ring().Generation() {
+	if r, ok := registry.Get[identity.Ring](snapshot, RingKey); ok && !k.isVoid(&r, k.Ring()) {
 		if err := k.store(&r, k.spare); err != nil {
 			return true, err
 		}
@@ -180,6 +180,12 @@ func (k *Rotator) step(ctx context.Context, snapshot registry.Snapshot) (again b
 		again, err = k.contribute(ctx, snapshot)
 	}
 	return again || k.doubted.Load(), err
+}
+
+// isVoid reports whether the node's own ring must take the place of that in the registry. Only dfs node recover
+// causes that: it has turned the registry back, or the keys of the registered authority are lost.
+func (k *Rotator) isVoid(registered, own *identity.Ring) bool {
+	return registered.Generation() < own.Generation() || registered.IsOrphaned(own.Generation(), k.host.Members())
 }
 
 // store makes a ring and a spare key durable, and then the node's own.
@@ -245,7 +251,7 @@ func (k *Rotator) contribute(ctx context.Context, snapshot registry.Snapshot) (a
 		}
 	}
 	change := func(r *identity.Ring) error {
-		if r.Generation() < seen.Generation() { // dfs node recover has turned the registry back
+		if k.isVoid(r, seen) {
 			*r = *cloneRing(seen)
 		}
 		if r.Generation() != seen.Generation() || r.Purpose(k.self) != seen.Purpose(k.self) {

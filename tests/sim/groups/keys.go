@@ -190,7 +190,8 @@ func (h *keyHost) InstallKeys(
 ) error {
 	f := h.p.keyFiles
 	d := f.disaster
-	if other := d.keys.installed[a.Generation()]; other != nil && !other.Cert.Equal(a.Cert) && !d.turnedBack {
+	isLost := d.turnedBack || d.recovered && d.newestKeys().Generation() < a.Generation()
+	if other := d.keys.installed[a.Generation()]; other != nil && !other.Cert.Equal(a.Cert) && !isLost {
 		fail("GS31: %s installs a second authority of generation %d", name(h.p.id), a.Generation())
 	}
 	d.keys.installed[a.Generation()] = a
