@@ -46,7 +46,7 @@ var worstDays = []mutant{
 		"n.Old, n.Handover = n.Key, NewOffer(node, spare.Key, key)\n"+
 			"\t\tn.Made, n.Sealed, n.Old = r.Generation(), nil, nil"),
 	one("disaster: a survivor follows a ring whose keys are lost", "./internal/node/rotation TestRingWithLostKeys",
-		"internal/node/rotation/rotator.go", " || registered.IsOrphaned(own.Generation(), k.host.Members())", ""),
+		"internal/node/rotation/rotator.go", " || registered.IsOrphaned(own.Generation(), k.host.Configured())", ""),
 	one("disaster: the ring keeps a node that is lost", disasters, "internal/node/rotation/rotator.go",
 		"\t\tr.Prune(k.host.Members())\n\t\treturn r.Advance", "\t\treturn r.Advance"),
 }

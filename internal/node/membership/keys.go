@@ -53,6 +53,13 @@ func (k *keyHost) Serving() bool                         { return k.engine.Servi
 func (k *keyHost) OnRemoval(err error)                   { k.reportRemoval(err) }
 func (k *keyHost) SaveKeyState(s datadir.KeyState) error { return k.data.SaveKeyState(s) }
 
+func (k *keyHost) Configured() (nodes []ids.NodeID) {
+	for _, p := range k.admission.roster.All() {
+		nodes = append(nodes, p.Node)
+	}
+	return nodes
+}
+
 func (k *keyHost) InstallKeys(
 	s datadir.KeyState, a *identity.Authority, key ed25519.PrivateKey, cert *x509.Certificate,
 ) error {

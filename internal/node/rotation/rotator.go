@@ -40,6 +40,8 @@ type Host interface {
 
 	// Members returns the nodes that are configured or joining.
 	Members() []ids.NodeID
+	// Configured leaves out those that are joining. A forced recovery does not know which of them are lost.
+	Configured() []ids.NodeID
 	// Runs reports whether a node is this one, or has a link to it.
 	Runs(ids.NodeID) bool
 	// IsLeader reports whether this node is the first member of the root group's last view.
@@ -185,7 +187,7 @@ func (k *Rotator) step(ctx context.Context, snapshot registry.Snapshot) (again b
 // isVoid reports whether the node's own ring must take the place of that in the registry. Only dfs node recover
 // causes that: it has turned the registry back, or the keys of the registered authority are lost.
 func (k *Rotator) isVoid(registered, own *identity.Ring) bool {
-	return registered.Generation() < own.Generation() || registered.IsOrphaned(own.Generation(), k.host.Members())
+	return registered.Generation() < own.Generation() || registered.IsOrphaned(own.Generation(), k.host.Configured())
 }
 
 // store makes a ring and a spare key durable, and then the node's own.
@@ -270,6 +272,9 @@ func (k *Rotator) contribute(ctx context.Context, snapshot registry.Snapshot) (a
 	}
 	if !k.host.Serving() {
 		return true, nil
+	}
+	if registered, _ := registry.Get[identity.Ring](snapshot, RingKey); registered.Generation() > trial.Generation() {
+		k.log.Warn("the keys of the last rotation are lost, so the earlier ones are valid again; run dfs keys rotate")
 	}
 	ctx, cancel := k.scheduler.WithTimeout(ctx, updateTimeout)
 	defer cancel()

@@ -21,6 +21,7 @@ type quietHost struct {
 
 func (quietHost) SaveKeyState(datadir.KeyState) error { return nil }
 func (h quietHost) Members() []ids.NodeID             { return h.members }
+func (h quietHost) Configured() []ids.NodeID          { return h.members }
 func (quietHost) IsLeader() bool                      { return true }
 func (quietHost) Serving() bool                       { return true }
 func (quietHost) CheckLinks(context.Context) bool     { return true }

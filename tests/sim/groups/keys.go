@@ -211,9 +211,10 @@ func (h *keyHost) mayCrash() {
 	}
 }
 
-func (h *keyHost) Members() []ids.NodeID { return h.p.root.Engine.Members() }
-func (h *keyHost) Serving() bool         { return h.p.root.Engine.Serving() }
-func (h *keyHost) IsLeader() bool        { return h.p.view.ID > 0 && h.p.view.Members[0].Node == h.p.id }
+func (h *keyHost) Members() []ids.NodeID    { return h.p.root.Engine.Members() }
+func (h *keyHost) Configured() []ids.NodeID { return h.Members() }
+func (h *keyHost) Serving() bool            { return h.p.root.Engine.Serving() }
+func (h *keyHost) IsLeader() bool           { return h.p.view.ID > 0 && h.p.view.Members[0].Node == h.p.id }
 
 func (h *keyHost) Runs(id ids.NodeID) bool {
 	_, linked := h.links[id]
