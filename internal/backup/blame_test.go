@@ -263,17 +263,24 @@ func TestTornCopyInDoubt(t *testing.T) {
 	})
 }
 
+// announceInDoubt backs up two chains, and returns the second. Its announcement is damaged in one of the returned
+// stores, and cannot be read in the other.
+func (m *model) announceInDoubt() (format.Chain, []*memStore) {
+	m.startBackup(settings)
+	m.addRounds(1)
+	current := format.Chain(m.sync(true).Chain)
+	name := format.AnnouncementName(1)
+	damaged := m.store.clone()
+	damaged.objects[name] = damaged.objects[format.AnnouncementName(0)]
+	return current, []*memStore{damaged, m.store.clone().fail(store.ErrInternal, name)}
+}
+
 // BA6: an older moment does not pass for the latest if an announcement that no listing has cannot be read.
 func TestAnnouncementInDoubt(t *testing.T) {
 	simulate(t, func(t *testing.T, m *model) {
-		m.startBackup(settings)
-		m.addRounds(1)
-		current := format.Chain(m.sync(true).Chain)
-		name := format.AnnouncementName(1)
-		damaged := m.store.clone()
-		damaged.objects[name] = damaged.objects[format.AnnouncementName(0)]
-		for _, s := range []*memStore{damaged, m.store.clone().fail(store.ErrInternal, name)} {
-			for _, unlisted := range append(s.names(current.Prefix()), name) {
+		current, stores := m.announceInDoubt()
+		for _, s := range stores {
+			for _, unlisted := range append(s.names(current.Prefix()), format.AnnouncementName(1)) {
 				s.unlisted[unlisted] = true
 			}
 			if _, err := open(s).Load(t.Context(), 0); errs.KindOf(err) != errs.Unavailable {
@@ -306,13 +313,8 @@ func (s lagging) List(ctx context.Context, prefix string) ([]store.Object, error
 // BA6: a listing that has an unreadable announcement does not vouch for another listing.
 func TestListedAnnouncementInDoubt(t *testing.T) {
 	simulate(t, func(t *testing.T, m *model) {
-		m.startBackup(settings)
-		m.addRounds(1)
-		current := format.Chain(m.sync(true).Chain)
-		name := format.AnnouncementName(1)
-		damaged := m.store.clone()
-		damaged.objects[name] = damaged.objects[format.AnnouncementName(0)]
-		for _, s := range []*memStore{damaged, m.store.clone().fail(store.ErrInternal, name)} {
+		current, stores := m.announceInDoubt()
+		for _, s := range stores {
 			chains, err := archive.ListChains(t.Context(), lagging{open(s).Store, current, false}, 0)
 			if err != nil || !slices.Contains(chains, current) {
 				t.Errorf("with stale directories: %v, %v; want %v among them", chains, err, current)
