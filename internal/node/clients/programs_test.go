@@ -15,7 +15,8 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// program connects client 1 to a node as a program, after enrolling it. It returns both ends.
+// program connects client 1 to a node as a program, after enrolling it. It returns both ends, once the node has
+// recorded the program's build.
 func (c *cluster) program(s *Server) (net.Conn, Program) {
 	served := make(chan Program)
 	s.cfg.ServeProgram = func(_ context.Context, p Program) {
@@ -35,7 +36,9 @@ func (c *cluster) program(s *Server) (net.Conn, Program) {
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	return nc, <-served
+	p := <-served
+	awaitWrites(s)
+	return nc, p
 }
 
 // CN6: the node need not have heard of the revocation.
@@ -125,6 +128,7 @@ func (c *cluster) programOfNextRelease(s *Server) dataformat.Build {
 	}
 	go io.Copy(io.Discard, nc)
 	<-started
+	awaitWrites(s)
 	return next
 }
 
@@ -136,11 +140,16 @@ func (c *cluster) expectBuild(when string, s *Server, want dataformat.Build) {
 			c.t.Fatal(err)
 		}
 		s.tick(c.t.Context())
-		awaitLocked(s, func() bool { return len(s.busy) == 0 })
+		awaitWrites(s)
 		if got := s.roll().records[ids.ClientID(1)].Build; got != want {
 			c.t.Errorf("%s, the record has %v, want %v", when, got, want)
 		}
 	}
+}
+
+// awaitWrites waits for the writes to records that a handshake or a tick has started in the background.
+func awaitWrites(s *Server) {
+	awaitLocked(s, func() bool { return len(s.busy) == 0 })
 }
 
 // awaitLocked waits for a condition, which it tests with s.mu held.
