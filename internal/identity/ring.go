@@ -113,8 +113,9 @@ func (r *Ring) Reachable(node ids.NodeID, generation int) (_ *Ring, believed []F
 	return RingOf(charters), believed
 }
 
-// IsOrphaned reports whether the ring has a later authority than that of the given generation, and none of members
-// has its key or can unseal it. A node gets a key of its own for an authority only together with that of the authority.
+// IsOrphaned reports whether the ring has a later authority than that of the given generation, and records for none of
+// members that the node has the key of that authority or can unseal it. A node gets a key of its own for an authority
+// only together with that of the authority.
 //
 // Suppose that a node has missed a rotation, and then receives the new ring through a link from before. All nodes
 // with the new key are lost before it has asked for that key. After the forced recovery, the registry has a ring that
@@ -123,6 +124,27 @@ func (r *Ring) IsOrphaned(generation int, members []ids.NodeID) bool {
 	return r.Generation() > generation && !slices.ContainsFunc(members, func(node ids.NodeID) bool {
 		return r.Nodes[node].Made == r.Generation()
 	})
+}
+
+// Rewind takes an orphaned ring back to the latest authority whose key is known to exist: that of the given generation,
+// or a later one that one of members has used. It drops a rotation that is being prepared.
+//
+// The nodes keep their recorded keys. Those in the earlier charter may have been replaced since, and whoever has a copy
+// of an old disk must not get the authority's key.
+func (r *Ring) Rewind(generation int, members []ids.NodeID) {
+	for _, node := range members {
+		generation = max(generation, r.Nodes[node].Done)
+	}
+	r.Charters = slices.DeleteFunc(r.Charters, func(c Charter) bool { return c.Generation > generation })
+	r.Next = nil
+	for node, n := range r.Nodes {
+		if n.Made > r.Generation() {
+			n.Made = r.Generation()
+			n.Done = min(n.Done, n.Made)
+			n.Sealed = nil
+			r.Nodes[node] = n
+		}
+	}
 }
 
 // Witnesses returns the nodes that have started, with their keys.
@@ -297,10 +319,13 @@ func (r *Ring) Reached(generation int, runs func(ids.NodeID) bool) bool {
 }
 
 // Advance takes the next step of a rotation, if all nodes have contributed to it: it drafts a successor of
-// current, or puts the draft in force.
+// current, or puts the draft in force. It drops a rotation of which only absent nodes are left, because no node could
+// unseal the key of that authority.
 func (r *Ring) Advance(current *Authority) error {
 	switch next := r.Next; {
 	case next == nil || len(r.Waiting()) > 0:
+	case len(next.Offers) == 0:
+		r.Next = nil
 	case next.Draft == nil:
 		return r.draft(current)
 	default:

@@ -47,6 +47,10 @@ var worstDays = []mutant{
 			"\t\tn.Made, n.Sealed, n.Old = r.Generation(), nil, nil"),
 	one("disaster: a survivor follows a ring whose keys are lost", "./internal/node/rotation TestRingWithLostKeys",
 		"internal/node/rotation/rotator.go", " || registered.IsOrphaned(own.Generation(), k.host.Configured())", ""),
+	one("disaster: a rotation goes on without any node", "./internal/node/rotation TestRotationWithoutNodes",
+		"internal/identity/ring.go", "\tcase len(next.Offers) == 0:\n\t\tr.Next = nil\n", ""),
+	one("disaster: a rewound ring has a key that was replaced", "./internal/node/rotation TestRewindKeepsRecordedKeys",
+		"internal/node/rotation/rotator.go", "r.Rewind(seen.Generation(), configured)", "*r = *cloneRing(seen)"),
 	one("disaster: the ring keeps a node that is lost", disasters, "internal/node/rotation/rotator.go",
 		"\t\tr.Prune(k.host.Members())\n\t\treturn r.Advance", "\t\treturn r.Advance"),
 }

@@ -112,7 +112,7 @@ type Server struct {
 	conns    map[ids.NodeID]*conn         // at most one for each client; nil after Run
 	programs map[*conn]bool               // the connections of programs
 	silence  map[ids.NodeID]time.Duration // of the clients that this node must expire
-	busy     map[ids.NodeID]bool          // clients whose expiry or revocation is being written
+	busy     map[ids.NodeID]bool          // clients whose record is being written; see write
 	unserved time.Duration                // for how long this node has had no quorum
 
 	buildReported map[ids.NodeID]time.Time // by program, for buildReportPeriod; see buildIsDueLocked

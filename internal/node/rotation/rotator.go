@@ -40,7 +40,8 @@ type Host interface {
 
 	// Members returns the nodes that are configured or joining.
 	Members() []ids.NodeID
-	// Configured leaves out those that are joining. A forced recovery does not know which of them are lost.
+	// Configured returns the members that are not joining. A forced recovery removes only such members, so a joining
+	// node may be lost and still be a member.
 	Configured() []ids.NodeID
 	// Runs reports whether a node is this one, or has a link to it.
 	Runs(ids.NodeID) bool
@@ -184,7 +185,7 @@ func (k *Rotator) step(ctx context.Context, snapshot registry.Snapshot) (again b
 	return again || k.doubted.Load(), err
 }
 
-// isVoid reports whether the node's own ring must take the place of that in the registry. Only dfs node recover
+// isVoid reports whether the node must correct the ring in the registry, and not follow it. Only dfs node recover
 // causes that: it has turned the registry back, or the keys of the registered authority are lost.
 func (k *Rotator) isVoid(registered, own *identity.Ring) bool {
 	return registered.Generation() < own.Generation() || registered.IsOrphaned(own.Generation(), k.host.Configured())
@@ -253,7 +254,11 @@ func (k *Rotator) contribute(ctx context.Context, snapshot registry.Snapshot) (a
 		}
 	}
 	change := func(r *identity.Ring) error {
-		if k.isVoid(r, seen) {
+		if configured := k.host.Configured(); r.IsOrphaned(seen.Generation(), configured) {
+			r.Rewind(seen.Generation(), configured)
+			return nil // the next step checks the links against the result
+		}
+		if r.Generation() < seen.Generation() {
 			*r = *cloneRing(seen)
 		}
 		if r.Generation() != seen.Generation() || r.Purpose(k.self) != seen.Purpose(k.self) {
@@ -273,8 +278,11 @@ func (k *Rotator) contribute(ctx context.Context, snapshot registry.Snapshot) (a
 	if !k.host.Serving() {
 		return true, nil
 	}
-	if registered, _ := registry.Get[identity.Ring](snapshot, RingKey); registered.Generation() > trial.Generation() {
+	switch registered, _ := registry.Get[identity.Ring](snapshot, RingKey); {
+	case registered.Generation() > trial.Generation():
 		k.log.Warn("the keys of the last rotation are lost, so the earlier ones are valid again; run dfs keys rotate")
+	case registered.Generation() == trial.Generation() && registered.Next != nil && trial.Next == nil:
+		k.log.Warn("all nodes that took part in the rotation of the keys are gone; run dfs keys rotate again")
 	}
 	ctx, cancel := k.scheduler.WithTimeout(ctx, updateTimeout)
 	defer cancel()
