@@ -55,6 +55,7 @@ type operation struct {
 	finished          moment
 	effects           []*effect // more than one only if a crash has lost some
 	result            *effect   // as reported to the application, or nil
+	dropped           bool      // an Outbox has failed it together with an earlier write (OX2)
 }
 
 // refusable reports whether a group may refuse the operation without an effect, because it does not
@@ -81,6 +82,16 @@ type effect struct {
 
 	survived bool   // it is in the final state, or failed in a state that is
 	visible  moment // when an application first saw it or one of its consequences
+}
+
+// isAfter reports whether an operation had succeeded in the state on which e was executed.
+func (e *effect) isAfter(o *operation) bool {
+	for earlier := e.prev; earlier != nil; earlier = earlier.prev {
+		if earlier.op == o {
+			return true
+		}
+	}
+	return false
 }
 
 // headKey is the row in which the recorder keeps the ID of a subgroup's last successful effect.

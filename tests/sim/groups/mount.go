@@ -315,7 +315,11 @@ func (w *worker) finish(c pendingCall) {
 	w.check(err, "an operation")
 	w.past = result.Timestamp
 	refused := result.Kind != errs.OK && len(result.Body) == 0
-	if refused && (c.refusable() || w.s.striping.followsFailure(c.operation, result.Kind)) {
+	if refused && c.refusable() {
+		return
+	}
+	if refused && w.s.striping.followsFailure(c.operation, result.Kind) {
+		c.dropped = true
 		return
 	}
 	if len(result.Body) < tagLen {

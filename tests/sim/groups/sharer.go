@@ -357,7 +357,7 @@ func (g *sharing) onEffect(r index.Reader, e *effect) {
 	write.at = e.at
 	g.applied[write.file] = append(g.applied[write.file], write)
 	if write.overwrites {
-		g.checkNotLate(write)
+		g.checkNotLate(write, e)
 	} else {
 		a, _ := contents.Stat(r, write.file)
 		write.size = a.Size
@@ -365,11 +365,15 @@ func (g *sharing) onEffect(r index.Reader, e *effect) {
 	g.checkSeen("GS26: a write on "+name(e.op.mount.id), write.follows, e.at)
 }
 
-// checkNotLate fails if a write that has just been applied replaces the byte of a later write.
-func (g *sharing) checkNotLate(write *sharedWrite) {
+// checkNotLate fails if the effect e of a write replaces the byte of a later write.
+//
+// Only the effects below e count. Replicas may apply both writes at the end of a view, and then lose their group to a
+// replica that has neither. No node has crashed then, and the mount sends both writes again.
+func (g *sharing) checkNotLate(write *sharedWrite, e *effect) {
 	g.noteCrashes()
 	for _, later := range g.returned[write.file] {
-		if later.overwrites && later.at != 0 && write.began >= g.calmFrom && slices.Contains(later.follows, write) {
+		isLater := later.overwrites && later.at != 0 && slices.Contains(later.follows, write)
+		if isLater && write.began >= g.calmFrom && e.isAfter(later.operation) {
 			fail("GS28: operation %d of %s lands on top of operation %d of %s",
 				write.id, name(write.mount.id), later.id, name(later.mount.id))
 		}
@@ -399,7 +403,7 @@ func (g *sharing) checkSeen(what string, writes []*sharedWrite, ctime hlc.Timest
 }
 
 // counts reports whether every later call must see a write. That excludes what a crash may have lost,
-// what a mount had buffered when it stopped or lost its rights, and what the shard refuses.
+// what a mount had buffered when it stopped or lost its rights, and a buffered write that was overtaken.
 func (g *sharing) counts(write *sharedWrite) bool {
 	g.noteCrashes()
 	m := write.mount
@@ -407,9 +411,9 @@ func (g *sharing) counts(write *sharedWrite) bool {
 	return write.began >= g.calmFrom && !(write.buffered && excused)
 }
 
-// isOvertaken reports whether the shard has refused a write, because one that another mount had begun earlier has
-// arrived just before it. A real mount then repeats its write, unless the namespace has a new view (LE13). This
-// model has no outbox to do that.
+// isOvertaken reports whether the shard has refused a write as stale, and has applied one late that another mount had
+// begun earlier. A real mount then repeats its write, unless the namespace has a new view (LE13). This model has no
+// outbox to do that.
 func (g *sharing) isOvertaken(write *sharedWrite) bool {
 	refused := slices.ContainsFunc(write.effects, func(e *effect) bool { return e.kind == errs.Stale })
 	return refused && slices.ContainsFunc(g.applied[write.file], func(other *sharedWrite) bool {
