@@ -448,3 +448,68 @@ func TestKeysWithoutWitnesses(t *testing.T) {
 	}
 	c.restart(4)
 }
+
+// blockKeys keeps node n from storing any step of a rotation, as a full disk would, until unblock is called.
+func (c *cluster) blockKeys(n int) (unblock func()) {
+	path := filepath.Join(c.Nodes[n-1].Config.Data, "keys", "ring.tmp")
+	if err := os.MkdirAll(filepath.Join(path, "obstacle"), 0o700); err != nil {
+		c.t.Fatal(err)
+	}
+	return func() {
+		if err := os.RemoveAll(path); err != nil {
+			c.t.Fatal(err)
+		}
+	}
+}
+
+// Node 3 returns during a rotation from which it is absent, and then the other nodes are lost. After a forced recovery,
+// node 3 has its files, advises another rotation, and can do that and admit nodes.
+func TestKeysRotationLosesItsNodes(t *testing.T) {
+	for name, inForce := range map[string]bool{"while prepared": false, "when in force": true} {
+		t.Run(name, func(t *testing.T) {
+			c := newSecure(t, noSettings)
+			survivor := c.Nodes[2]
+			c.shell(`echo kept >$0 && sync $0`, c.path(3, "file"))
+			waitFor(t, "all nodes to be recorded", func() bool {
+				return len(must((&datadir.Dir{Path: survivor.Config.Data}).LoadKeyState())(t).Ring.Witnesses()) == 3
+			})
+			c.stop(3)
+			c.awaitMembers(1, 2)
+			unblock := c.blockKeys(2)
+			var command sync.WaitGroup
+			command.Go(func() { _, _ = c.keys(1, "rotate", "--absent", "3") })
+			waitFor(t, "the rotation to begin", func() bool { return c.keysOf(1).Preparing })
+			c.restart(3)
+			waitFor(t, "node 3 to know of the rotation", func() bool { return c.keysOf(3).Preparing })
+			c.awaitLayout("node 3 to have all files", 3, func([]ids.NodeID) bool { return true })
+
+			unblockSurvivor := c.blockKeys(3)
+			if inForce {
+				unblock()
+				waitFor(t, "the new keys", func() bool { return c.keysOf(1).Generation == 2 })
+			}
+			c.kill(1, 2)
+			command.Wait()
+			c.stop(3)
+			unblockSurvivor()
+			recovery := exec.Command(binary, "node", "recover", "--data", survivor.Config.Data, "--lost", "1,2")
+			if out, err := recovery.CombinedOutput(); err != nil {
+				t.Fatalf("dfs node recover: %v\n%s", err, out)
+			}
+			c.restart(3)
+
+			waitFor(t, "the rotation to end", func() bool {
+				k := c.keysOf(3)
+				return k.Generation == 1 && !k.Unfinished()
+			})
+			if log := must(os.ReadFile(survivor.LogPath()))(t); !strings.Contains(string(log), "run dfs keys rotate") {
+				t.Error("the log does not advise another rotation")
+			}
+			c.rotate(3)
+			must(control.CreateToken.Call(t.Context(), survivor.Config.Data, control.TokenRequest{Lifetime: time.Hour}))(t)
+			if got := c.readFile(3, "file"); got != "kept\n" {
+				t.Errorf("node 3 reads %q", got)
+			}
+		})
+	}
+}
