@@ -83,6 +83,9 @@ var programs = []mutant{
 		"return c.Sync(s.ctx, s.cfg.Stream, b.position)", "return nil"),
 	one("triggers miss the first batch", objects, "internal/streams/object/replica.go",
 		"r.triggered = joined.Time //", "r.triggered = joined.Time + 1e8 //"),
+	one("the shards of an object are created in a later session", "./internal/streams/object TestCrashDuringCreation",
+		"internal/streams/object/spec.go", "\tlast, err := c.State(",
+		"\t_, _ = n.client.State(ctx, streamOf(name, 0))\n\tc, _ = n.client.Session(ctx)\n\tlast, err := c.State("),
 	one("an object is opened before its creation is durable", objects, "internal/streams/object/spec.go",
 		"streamOf(name, s.Shards-1), created)", "streamOf(name, s.Shards-1), 0)"),
 

@@ -100,7 +100,7 @@ func (n *Node) leaveTimeout() time.Duration {
 //   - errs.NotFound if a client opens an object that does not exist;
 //   - errs.Lost if its data may have been given up, until it is deleted;
 //   - errs.Exists if the object has another type or other options;
-//   - errs.Busy if it is open on this Node, or is being imported or deleted;
+//   - errs.Busy if it is open on this Node, is being imported or deleted, or must be deleted again;
 //   - errs.NotSupported if its history has an update or a field that typ lacks.
 func (n *Node) Open(ctx context.Context, typ *Type, name string, options Options) (*Object, error) {
 	if err := cmp.Or(streams.CheckName(name), options.check()); err != nil {

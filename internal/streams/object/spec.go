@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/streams"
+	"dfs/internal/streams/client"
 	"dfs/internal/streams/session"
 )
 
@@ -91,6 +92,12 @@ func errImporting(name string) error {
 		"object %q is being imported; if that was interrupted, import it again or delete it", name)
 }
 
+// errLeftOver reports a shard that is older than its roster, and so does not belong to the object. A program leaves
+// such a shard behind if it opens an object while another deletes it.
+func errLeftOver(name string) error {
+	return errs.New(errs.Busy, "parts of an earlier object %q are left over; delete it, and open it again", name)
+}
+
 // ensure returns the specification of an object, which a host creates if necessary, and the time at
 // which its last stream was created. It waits until no crash can undo that (OB7), and starts over if
 // the session ends first.
@@ -98,7 +105,7 @@ func (n *Node) ensure(
 	ctx context.Context, typ *Type, name string, o *Options,
 ) (s spec, created hlc.Timestamp, err error) {
 	err = n.client.Do(ctx, func(c session.Session) (err error) {
-		if s, created, err = n.create(ctx, typ, name, o); err == nil {
+		if s, created, err = n.create(ctx, c, typ, name, o); err == nil {
 			_, err = c.Head(ctx, streamOf(name, s.Shards-1), created)
 		}
 		if err != nil && tasks.Closed(c.Done()) {
@@ -110,17 +117,22 @@ func (n *Node) ensure(
 }
 
 // create is ensure without the wait.
-func (n *Node) create(ctx context.Context, typ *Type, name string, o *Options) (spec, hlc.Timestamp, error) {
+//
+// All steps use the session c, because only a session keeps their order across groups. A crash may undo the roster that
+// c has read. The next session would then create shards without a roster, and the next roster would be later than they.
+func (n *Node) create(
+	ctx context.Context, c session.Session, typ *Type, name string, o *Options,
+) (spec, hlc.Timestamp, error) {
 	wanted := spec{
 		Type: typ.Name, Shards: cmp.Or(o.Shards, 1), Replicas: cmp.Or(o.Replicas, DefaultReplicas), Volatile: o.Volatile,
 	}
-	roster, err := n.client.State(ctx, rosterOf(name))
+	roster, err := c.State(ctx, rosterOf(name))
 	if errs.KindOf(err) == errs.NotFound {
 		if o.Client {
 			return spec{}, 0, errs.New(errs.NotFound, "object %q does not exist; a host must open it first", name)
 		}
-		if err = n.client.Complete(ctx, wanted.op(name)); err == nil || errs.KindOf(err) == errs.Exists {
-			roster, err = n.client.State(ctx, rosterOf(name))
+		if _, err = client.Submit(ctx, n.sched, c, wanted.op(name), nil); err == nil || errs.KindOf(err) == errs.Exists {
+			roster, err = c.State(ctx, rosterOf(name))
 		}
 	}
 	if err != nil {
@@ -140,7 +152,10 @@ func (n *Node) create(ctx context.Context, typ *Type, name string, o *Options) (
 		err = errs.New(errs.Exists, "object %q exists with {%s}, not {%s}; open it as it is, or delete it",
 			name, s.describe(), wanted.describe())
 	default:
-		last, err := n.ensureShards(ctx, name, s, roster.Created)
+		last, err := n.ensureShards(ctx, c, name, s, roster.Created)
+		if err == nil && last.Created < roster.Created {
+			err = errLeftOver(name)
+		}
 		return s, last.Created, err
 	}
 	return s, 0, err
@@ -148,20 +163,22 @@ func (n *Node) create(ctx context.Context, typ *Type, name string, o *Options) (
 
 // ensureShards creates the streams of the shards in ascending order, and returns the last one. since
 // is when the roster was created.
-func (n *Node) ensureShards(ctx context.Context, name string, s spec, since hlc.Timestamp) (streams.State, error) {
-	last, err := n.client.State(ctx, streamOf(name, s.Shards-1))
+func (n *Node) ensureShards(
+	ctx context.Context, c session.Session, name string, s spec, since hlc.Timestamp,
+) (streams.State, error) {
+	last, err := c.State(ctx, streamOf(name, s.Shards-1))
 	missing := errs.KindOf(err)
 	if missing != errs.NotFound && missing != errs.Lost {
 		return last, err
 	}
 	for shard := range s.Shards {
 		create := streams.Op{Code: streams.Create, Stream: streamOf(name, shard), Volatile: s.Volatile, Since: since}
-		err := n.client.Complete(ctx, &create)
+		_, err := client.Submit(ctx, n.sched, c, &create, nil)
 		if imported := errs.KindOf(err) == errs.Exists && missing == errs.Lost; err != nil && !imported {
 			return last, err
 		}
 	}
-	return n.client.State(ctx, streamOf(name, s.Shards-1))
+	return c.State(ctx, streamOf(name, s.Shards-1))
 }
 
 // Delete deletes an object with its history. It fails with errs.NotFound, or with errs.Busy while the
