@@ -463,21 +463,24 @@ func (c *cluster) blockKeys(n int) (unblock func()) {
 }
 
 // Node 3 returns during a rotation from which it is absent, and then the other nodes are lost. After a forced recovery,
-// node 3 has its files, advises another rotation, and can do that and admit nodes.
+// node 3 has its files, advises another rotation, and can do that and create tokens.
 func TestKeysRotationLosesItsNodes(t *testing.T) {
 	for name, inForce := range map[string]bool{"while prepared": false, "when in force": true} {
 		t.Run(name, func(t *testing.T) {
 			c := newSecure(t, noSettings)
 			survivor := c.Nodes[2]
 			c.shell(`echo kept >$0 && sync $0`, c.path(3, "file"))
-			waitFor(t, "all nodes to be recorded", func() bool {
-				return len(must((&datadir.Dir{Path: survivor.Config.Data}).LoadKeyState())(t).Ring.Witnesses()) == 3
-			})
+			for _, n := range c.Nodes {
+				waitFor(t, "a ring with all nodes", func() bool {
+					return len(must((&datadir.Dir{Path: n.Config.Data}).LoadKeyState())(t).Ring.Witnesses()) == 3
+				})
+			}
 			c.stop(3)
 			c.awaitMembers(1, 2)
 			unblock := c.blockKeys(2)
 			var command sync.WaitGroup
-			command.Go(func() { _, _ = c.keys(1, "rotate", "--absent", "3") })
+			t.Cleanup(command.Wait)
+			command.Go(func() { t.Log(c.keys(1, "rotate", "--absent", "3")) })
 			waitFor(t, "the rotation to begin", func() bool { return c.keysOf(1).Preparing })
 			c.restart(3)
 			waitFor(t, "node 3 to know of the rotation", func() bool { return c.keysOf(3).Preparing })

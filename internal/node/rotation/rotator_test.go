@@ -140,6 +140,19 @@ func TestRingWithLostKeys(t *testing.T) {
 	}
 }
 
+// A draftlessHost fails its test if the node stores the draft of an authority.
+type draftlessHost struct {
+	Host
+	t *testing.T
+}
+
+func (h draftlessHost) SaveKeyState(s datadir.KeyState) error {
+	if next := s.Ring.Next; next != nil && next.Draft != nil {
+		h.t.Errorf("the ring has a draft whose key is sealed for %d nodes", len(next.Sealed))
+	}
+	return nil
+}
+
 // Node 1 is absent from a rotation, and all other nodes are lost. The rotation would refuse new nodes for ever, or end
 // with an authority whose key no node has.
 func TestRotationWithoutNodes(t *testing.T) {
@@ -158,6 +171,7 @@ func TestRotationWithoutNodes(t *testing.T) {
 	for name, registered := range map[string]func(survivor) identity.Ring{"prepared": prepared, "finished": finished} {
 		t.Run(name, func(t *testing.T) {
 			s := newSurvivor(t, 1, quietHost{configured: []ids.NodeID{1}})
+			s.host = draftlessHost{s.host, t}
 			own := prepared(s)
 			s.publish(&own)
 			r := s.settle(registered(s))

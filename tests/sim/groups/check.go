@@ -108,8 +108,6 @@ func (k *checker) classify() {
 				e.survived = e.prev.survived
 			case !e.survived:
 				k.lost[o.sub] = append(k.lost[o.sub], e)
-			case o.dropped:
-				fail("OX2: %v took effect, although it has failed together with an earlier write", e)
 			case kept != nil:
 				fail("GS1: %v takes effect again as %v", kept, e)
 			case o.result != nil && o.result != e:

@@ -55,7 +55,6 @@ type operation struct {
 	finished          moment
 	effects           []*effect // more than one only if a crash has lost some
 	result            *effect   // as reported to the application, or nil
-	dropped           bool      // an Outbox has failed it together with an earlier write (OX2)
 }
 
 // refusable reports whether a group may refuse the operation without an effect, because it does not

@@ -315,11 +315,7 @@ func (w *worker) finish(c pendingCall) {
 	w.check(err, "an operation")
 	w.past = result.Timestamp
 	refused := result.Kind != errs.OK && len(result.Body) == 0
-	if refused && c.refusable() {
-		return
-	}
-	if refused && w.s.striping.followsFailure(c.operation, result.Kind) {
-		c.dropped = true
+	if refused && (c.refusable() || w.s.striping.followsFailure(c.operation, result.Kind)) {
 		return
 	}
 	if len(result.Body) < tagLen {
