@@ -17,7 +17,7 @@ var (
 	ErrNotFound      error = errs.NotFound     // the object does not exist
 	ErrLost          error = errs.Lost         // the object may have been given up with its replicas; Delete it
 	ErrMismatch      error = errs.Exists       // the object exists with another type or other options
-	ErrBusy          error = errs.Busy         // the object or the data directory is in use
+	ErrBusy          error = errs.Busy         // the object or the data directory is in use, or the object is half deleted
 	ErrUnknownMethod error = errs.NotSupported // a program lacks the method, or a field that is set
 	ErrTooLarge      error = errs.TooLarge     // an argument exceeds MaxArg
 	ErrNoSpace       error = errs.NoSpace      // a disk is full; the update was not executed

@@ -146,7 +146,7 @@ type Object[T any] struct {
 //
 // It fails with [ErrInvalid] for a mistake in t or the options, [ErrMismatch] if the object has another
 // type or layout, [ErrNotFound] if a client finds no object, [ErrBusy] if n has it open already or
-// its deletion must be repeated, [ErrLost] if its data may have been given up, and [ErrUnknownMethod]
+// it is half deleted, [ErrLost] if its data may have been given up, and [ErrUnknownMethod]
 // if its log or snapshot has an update or a field that t lacks, or is of a later version.
 func Open[T any](ctx context.Context, n *Node, t *Type[T], name string, options Options) (_ *Object[T], err error) {
 	defer func() { err = callError(ctx, "open "+name, err) }()

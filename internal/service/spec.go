@@ -273,7 +273,7 @@ func Delete(ctx context.Context, dial session.Dialer, data, name string) error {
 		return missing
 	}
 	// A stream that is missing may be one whose deletion was interrupted.
-	switch err := c.DeleteAll(ctx, name, last); {
+	switch err := c.Complete(ctx, client.Deletions(name, last)...); {
 	case errors.Is(err, errs.Busy):
 		return stillRunning(name)
 	case err != nil:

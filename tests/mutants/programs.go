@@ -86,6 +86,8 @@ var programs = []mutant{
 	one("the shards of an object are created in a later session", "./internal/streams/object TestCrashDuringCreation",
 		"internal/streams/object/spec.go", "\tlast, err := c.State(",
 		"\t_, _ = n.client.State(ctx, streamOf(name, 0))\n\tc, _ = n.client.Session(ctx)\n\tlast, err := c.State("),
+	one("a deletion goes on in a later session", "./internal/streams/object TestCrashDuringDeletion",
+		"internal/streams/client/client.go", "left = left[1:]", "left = left[1:]\n\t\t\t\tops = left"),
 	one("an object is opened before its creation is durable", objects, "internal/streams/object/spec.go",
 		"streamOf(name, s.Shards-1), created)", "streamOf(name, s.Shards-1), 0)"),
 

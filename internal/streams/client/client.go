@@ -137,25 +137,33 @@ func Submit(
 	return result, failure
 }
 
-// Complete submits an operation that is safe to repeat, such as Create, Trim or Delete, until it has
-// a result without More.
-func (c *Client) Complete(ctx context.Context, op *streams.Op) error {
+// Complete submits operations that are safe to repeat, such as Create, Trim or Delete, one after another. It repeats each
+// until that has a result without More, and stops at the first failure.
+//
+// If the session ends, Complete begins again with the first operation. A crash may have undone operations that had
+// returned, and only a session keeps an operation from surviving without its predecessors.
+func (c *Client) Complete(ctx context.Context, ops ...*streams.Op) error {
 	return c.Do(ctx, func(s session.Session) error {
-		for {
-			if result, err := Submit(ctx, c.sched, s, op, nil); err != nil || !result.More {
+		for left := ops; len(left) > 0; {
+			result, err := Submit(ctx, c.sched, s, left[0], nil)
+			if err != nil {
 				return err
 			}
+			if !result.More {
+				left = left[1:]
+			}
 		}
+		return nil
 	})
 }
 
-// DeleteAll deletes the streams of a name with the shards from last down to 0. If stream 0 is lost, and
-// with it the number of shards, last must be streams.MaxShard: other groups may still have some.
-func (c *Client) DeleteAll(ctx context.Context, name string, last int) (err error) {
-	for shard := last; shard >= 0 && err == nil; shard-- {
-		err = c.Complete(ctx, &streams.Op{Code: streams.Delete, Stream: streams.ID{Name: name, Shard: uint16(shard)}})
+// Deletions returns the operations that delete the streams of a name with the shards from last down to 0. If stream 0 is
+// lost, and with it the number of shards, last must be streams.MaxShard: other groups may still have some.
+func Deletions(name string, last int) (ops []*streams.Op) {
+	for shard := last; shard >= 0; shard-- {
+		ops = append(ops, &streams.Op{Code: streams.Delete, Stream: streams.ID{Name: name, Shard: uint16(shard)}})
 	}
-	return err
+	return ops
 }
 
 // State is Session.State, across sessions.

@@ -231,14 +231,16 @@ func (n *Node) discardImport(ctx context.Context, name string, id uint64) error 
 	staged := s.op(name).Spec
 	s.Deleting = true
 	mark := s.replacing(name, roster.Spec)
-	err = n.client.Complete(ctx, mark)
-	for i := 0; i < s.Shards && err == nil; i++ {
-		err = n.client.Complete(ctx, &streams.Op{Code: streams.Delete, Stream: streamOf(name, i), Old: staged})
+	ops := []*streams.Op{mark}
+	for i := range s.Shards {
+		ops = append(ops, &streams.Op{Code: streams.Delete, Stream: streamOf(name, i), Old: staged})
 	}
-	if err == nil {
-		err = n.client.Complete(ctx, &streams.Op{Code: streams.Delete, Stream: mark.Stream, Old: mark.Spec})
-	}
+	ops = append(ops, &streams.Op{Code: streams.Delete, Stream: mark.Stream, Old: mark.Spec})
+	err = n.client.Complete(ctx, ops...)
 	if kind := errs.KindOf(err); kind == errs.Busy || kind == errs.Stale {
+		if _, err := n.client.State(ctx, mark.Stream); errs.KindOf(err) == errs.NotFound {
+			return nil // the mark was repeated after the last deletion
+		}
 		return errImporting(name)
 	}
 	return err

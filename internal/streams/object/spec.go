@@ -92,8 +92,8 @@ func errImporting(name string) error {
 		"object %q is being imported; if that was interrupted, import it again or delete it", name)
 }
 
-// errLeftOver reports a shard that is older than its roster, and so does not belong to the object. A program leaves
-// such a shard behind if it opens an object while another deletes it.
+// errLeftOver reports a shard that is older than its roster, and so does not belong to the object. A program can leave
+// such a shard behind if it opens an object while another deletes it. With release 0.2.0, a crash can do so too.
 func errLeftOver(name string) error {
 	return errs.New(errs.Busy, "parts of an earlier object %q are left over; delete it, and open it again", name)
 }
@@ -173,7 +173,10 @@ func (n *Node) ensureShards(
 	}
 	for shard := range s.Shards {
 		create := streams.Op{Code: streams.Create, Stream: streamOf(name, shard), Volatile: s.Volatile, Since: since}
-		_, err := client.Submit(ctx, n.sched, c, &create, nil)
+		result, err := client.Submit(ctx, n.sched, c, &create, nil)
+		if err == nil && result.Time < since { // the stream has existed, and its last entry precedes the roster
+			return last, errLeftOver(name)
+		}
 		if imported := errs.KindOf(err) == errs.Exists && missing == errs.Lost; err != nil && !imported {
 			return last, err
 		}
@@ -187,9 +190,9 @@ func (n *Node) Delete(ctx context.Context, name string) error {
 	if err := streams.CheckName(name); err != nil {
 		return err
 	}
-	shards, err := n.markDeleting(ctx, name)
+	ops, err := n.planDeletion(ctx, name)
 	if err == nil {
-		err = n.client.DeleteAll(ctx, name, shards)
+		err = n.client.Complete(ctx, ops...)
 	}
 	if errs.KindOf(err) == errs.Busy {
 		return errs.New(errs.Busy, "object %q has hosts; close it on all of them first", name)
@@ -197,21 +200,21 @@ func (n *Node) Delete(ctx context.Context, name string) error {
 	return err
 }
 
-// markDeleting keeps an object from being opened, and returns how many shards it may have.
-func (n *Node) markDeleting(ctx context.Context, name string) (shards int, err error) {
+// planDeletion returns the operations that delete an object. The first keeps the object from being opened.
+func (n *Node) planDeletion(ctx context.Context, name string) ([]*streams.Op, error) {
 	roster, err := n.client.State(ctx, rosterOf(name))
 	switch {
 	case errs.KindOf(err) == errs.NotFound:
-		return 0, errs.New(errs.NotFound, "object %q does not exist", name)
+		return nil, errs.New(errs.NotFound, "object %q does not exist", name)
 	case errs.KindOf(err) == errs.Lost:
-		return MaxShards, nil
+		return client.Deletions(name, MaxShards), nil
 	case err != nil:
-		return 0, err
+		return nil, err
 	}
 	s, err := decodeSpec(name, roster.Spec)
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	s.Deleting = true
-	return s.Shards, n.client.Complete(ctx, s.replacing(name, nil))
+	return append([]*streams.Op{s.replacing(name, nil)}, client.Deletions(name, s.Shards)...), nil
 }

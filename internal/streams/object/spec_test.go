@@ -36,15 +36,19 @@ func (s rosterLoser) State(ctx context.Context, id streams.ID) (streams.State, e
 	return s.Session.State(ctx, id)
 }
 
-// newRosterLoser returns a node whose sessions are rosterLosers.
 func newRosterLoser(t *testing.T, crash bool) *Node {
+	lost := new(bool)
+	return newNodeWith(t, func(s session.Session) session.Session { return rosterLoser{s, lost, crash} })
+}
+
+// newNodeWith returns a node of a new cluster, whose sessions pass through wrap.
+func newNodeWith(t *testing.T, wrap func(session.Session) session.Session) *Node {
 	c := routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 2, Groups: 1})
 	h := hub.New(hub.Config{Self: 1, Incarnation: 1, Shards: 2, Router: c.Router(1), Logger: slog.New(slog.DiscardHandler)})
 	h.Attach(c.Replica(1))
-	lost := new(bool)
 	n := New(Config{Dial: func(ctx context.Context, handler session.Handler) (session.Session, error) {
 		s, err := h.Dial(ctx, handler)
-		return rosterLoser{s, lost, crash}, err
+		return wrap(s), err
 	}})
 	t.Cleanup(func() { n.Close(); h.Close() })
 	return n
@@ -77,5 +81,74 @@ func TestDeletionDuringCreation(t *testing.T) {
 	}
 	if err := errors.Join(n.Delete(t.Context(), "o"), ensure()); err != nil {
 		t.Errorf("after another deletion: %v", err)
+	}
+}
+
+// A shard other than the last is left over from an earlier object.
+func TestFirstShardIsLeftOver(t *testing.T) {
+	n := newNodeWith(t, func(s session.Session) session.Session { return s })
+	if err := n.client.Complete(t.Context(), &streams.Op{Code: streams.Create, Stream: streamOf("o", 0)}); err != nil {
+		t.Fatal(err)
+	}
+	if _, _, err := n.ensure(t.Context(), &Type{Name: "t"}, "o", &Options{Shards: 2}); !errors.Is(err, errs.Busy) {
+		t.Errorf("got %v, want %v", err, errLeftOver("o"))
+	}
+}
+
+// A crasher ends its session at one operation, and reports success. If undo is set, the operation has no effect.
+type crasher struct {
+	session.Session
+	left *int // operations up to and including that one
+	undo bool
+}
+
+func (s crasher) Submit(ctx context.Context, op *streams.Op, data []byte, done func(streams.Result, error)) error {
+	if *s.left--; *s.left != 0 {
+		return s.Session.Submit(ctx, op, data, done)
+	}
+	defer s.Close()
+	if s.undo {
+		done(streams.Result{}, nil)
+		return nil
+	}
+	if _, err := client.Submit(ctx, nil, s.Session, op, data); err != nil {
+		return err
+	}
+	return errs.Unavailable
+}
+
+// A crash undoes one step of a deletion, or loses its reply. A shard must never outlast the roster.
+func TestCrashDuringDeletion(t *testing.T) {
+	const shards = 2
+	const steps = 1 + shards + 1 // the mark, the shards and the roster
+	deletions := map[string]func(context.Context, *Node) error{
+		"object": func(ctx context.Context, n *Node) error { return n.Delete(ctx, "o") },
+		"import": func(ctx context.Context, n *Node) error { return n.discardImport(ctx, "o", 0) },
+	}
+	for name, deletion := range deletions {
+		for step := 1; step <= steps; step++ {
+			for _, undo := range []bool{false, step < steps} { // no program can notice the loss of its last operation
+				ctx := t.Context()
+				left := 0
+				n := newNodeWith(t, func(s session.Session) session.Session { return crasher{s, &left, undo} })
+				ops := []*streams.Op{spec{Type: "t", Shards: shards, Importing: 1}.op("o")}
+				for i := range shards {
+					ops = append(ops, &streams.Op{Code: streams.Create, Stream: streamOf("o", i), Spec: ops[0].Spec})
+				}
+				if err := n.client.Complete(ctx, ops...); err != nil {
+					t.Fatal(err)
+				}
+
+				left = step
+				if err := deletion(ctx, n); err != nil {
+					t.Errorf("%s, step %d, undone: %v: %v", name, step, undo, err)
+				}
+				for _, op := range ops {
+					if _, err := n.client.State(ctx, op.Stream); !errors.Is(err, errs.NotFound) {
+						t.Errorf("%s, step %d, undone: %v: the state of %v gives %v", name, step, undo, op.Stream, err)
+					}
+				}
+			}
+		}
 	}
 }
