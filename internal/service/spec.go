@@ -258,22 +258,22 @@ func (c *copier) convert(ctx, alive context.Context, node *client.Client) error 
 // directory. It fails with errs.NotFound if there is no such service, and with errs.Busy while a
 // copy is running.
 func Delete(ctx context.Context, dial session.Dialer, data, name string) error {
-	id := streams.ID{Name: name}
 	c := client.New(client.Config{Dial: dial})
 	defer c.Close()
-	state, missing := c.State(ctx, id)
-	last := 0
-	if errors.Is(missing, errs.Lost) { // the name may have been that of an object
-		last = streams.MaxShard
-	} else if missing == nil {
-		if _, err := decodeSpec(name, state.Spec); err != nil {
-			return err
+	var missing error
+	plan := func(state streams.State, err error) ([]*streams.Op, error) {
+		missing = err
+		if errors.Is(missing, errs.Lost) { // the name may have been that of an object
+			return client.Deletions(name, streams.MaxShard), nil
 		}
-	} else if !errors.Is(missing, errs.NotFound) {
-		return missing
+		if missing == nil {
+			if _, err := decodeSpec(name, state.Spec); err != nil {
+				return nil, err
+			}
+		}
+		return client.Deletions(name, 0), nil // a stream that is missing may be one whose deletion was interrupted
 	}
-	// A stream that is missing may be one whose deletion was interrupted.
-	switch err := c.Complete(ctx, client.Deletions(name, last)...); {
+	switch err := c.DeleteAll(ctx, name, plan); {
 	case errors.Is(err, errs.Busy):
 		return stillRunning(name)
 	case err != nil:

@@ -87,7 +87,9 @@ var programs = []mutant{
 		"internal/streams/object/spec.go", "\tlast, err := c.State(",
 		"\t_, _ = n.client.State(ctx, streamOf(name, 0))\n\tc, _ = n.client.Session(ctx)\n\tlast, err := c.State("),
 	one("a deletion goes on in a later session", "./internal/streams/object TestCrashDuringDeletion",
-		"internal/streams/client/client.go", "left = left[1:]", "left = left[1:]\n\t\t\t\tops = left"),
+		"internal/streams/client/client.go", "case kind == errs.NotFound:", "case true:"),
+	one("a repeated deletion takes the next object", "./internal/streams/object TestDeletionSparesNextObject",
+		"internal/streams/client/client.go", "state.Created != planned.Created:", "state.Created < planned.Created:"),
 	one("an object is opened before its creation is durable", objects, "internal/streams/object/spec.go",
 		"streamOf(name, s.Shards-1), created)", "streamOf(name, s.Shards-1), 0)"),
 

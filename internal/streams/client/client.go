@@ -137,23 +137,54 @@ func Submit(
 	return result, failure
 }
 
-// Complete submits operations that are safe to repeat, such as Create, Trim or Delete, one after another. It repeats each
-// until that has a result without More, and stops at the first failure.
+// Complete submits an operation that is safe to repeat, such as Create, Trim or Delete, until it has
+// a result without More.
+func (c *Client) Complete(ctx context.Context, op *streams.Op) error {
+	return c.Do(ctx, func(s session.Session) error { return c.completeIn(ctx, s, op) })
+}
+
+// completeIn completes operations one after another in one session. It stops at the first failure.
+func (c *Client) completeIn(ctx context.Context, s session.Session, ops ...*streams.Op) error {
+	for len(ops) > 0 {
+		result, err := Submit(ctx, c.sched, s, ops[0], nil)
+		if err != nil {
+			return err
+		}
+		if !result.More {
+			ops = ops[1:]
+		}
+	}
+	return nil
+}
+
+// A Plan returns the operations that delete the streams of a name, given the result of State for stream 0. The last
+// operation must delete stream 0, and all must be safe to repeat.
+type Plan func(streams.State, error) ([]*streams.Op, error)
+
+// DeleteAll calls plan once, and completes its operations in order. It returns the first error.
 //
-// If the session ends, Complete begins again with the first operation. A crash may have undone operations that had
-// returned, and only a session keeps an operation from surviving without its predecessors.
-func (c *Client) Complete(ctx context.Context, ops ...*streams.Op) error {
+// If the session ends, a crash may have undone operations that had returned. Only a session keeps an operation from
+// surviving without its predecessors, so DeleteAll then begins again with the first. It does not if stream 0 is gone,
+// because the name may be in use again.
+func (c *Client) DeleteAll(ctx context.Context, name string, plan Plan) error {
+	var ops []*streams.Op
+	var planned streams.State
 	return c.Do(ctx, func(s session.Session) error {
-		for left := ops; len(left) > 0; {
-			result, err := Submit(ctx, c.sched, s, left[0], nil)
-			if err != nil {
+		state, err := s.State(ctx, streams.ID{Name: name})
+		switch kind := errs.KindOf(err); {
+		case kind != errs.OK && kind != errs.NotFound && kind != errs.Lost:
+			return err
+		case ops == nil:
+			planned = state
+			if ops, err = plan(state, err); err != nil {
 				return err
 			}
-			if !result.More {
-				left = left[1:]
-			}
+		case kind == errs.NotFound: // some rows of stream 0 may be left
+			return c.completeIn(ctx, s, ops[len(ops)-1])
+		case kind == errs.OK && state.Created != planned.Created:
+			return nil
 		}
-		return nil
+		return c.completeIn(ctx, s, ops...)
 	})
 }
 

@@ -211,20 +211,33 @@ func readExport(typ *Type, r io.Reader, shards int) (*export, error) {
 // 0. It fails with errs.Busy if that import is running, and with errs.Exists if the name has an
 // object.
 func (n *Node) discardImport(ctx context.Context, name string, id uint64) error {
-	roster, err := n.client.State(ctx, rosterOf(name))
-	if errs.KindOf(err) == errs.NotFound {
+	planned := false
+	err := n.client.DeleteAll(ctx, name, func(roster streams.State, err error) (ops []*streams.Op, _ error) {
+		if err == nil {
+			ops, err = planDiscard(name, id, roster)
+		}
+		planned = err == nil
+		return ops, err
+	})
+	switch kind := errs.KindOf(err); {
+	case !planned && kind == errs.NotFound:
 		return nil
-	} else if err != nil {
-		return err
+	case planned && (kind == errs.Busy || kind == errs.Stale):
+		return errImporting(name)
 	}
+	return err
+}
+
+// planDiscard returns the operations of discardImport.
+func planDiscard(name string, id uint64, roster streams.State) ([]*streams.Op, error) {
 	s, err := decodeSpec(name, roster.Spec)
 	switch {
 	case err != nil:
-		return err
+		return nil, err
 	case s.Importing == 0 && s.Deleting:
-		return errDeleting(name)
+		return nil, errDeleting(name)
 	case s.Importing == 0 || id != 0 && s.Importing != id:
-		return errs.New(errs.Exists, "object %q exists; delete it first, or import under another name", name)
+		return nil, errs.New(errs.Exists, "object %q exists; delete it first, or import under another name", name)
 	}
 	// Every operation names what it expects, so that a late one cannot harm the next import.
 	s.Deleting = false
@@ -235,15 +248,7 @@ func (n *Node) discardImport(ctx context.Context, name string, id uint64) error 
 	for i := range s.Shards {
 		ops = append(ops, &streams.Op{Code: streams.Delete, Stream: streamOf(name, i), Old: staged})
 	}
-	ops = append(ops, &streams.Op{Code: streams.Delete, Stream: mark.Stream, Old: mark.Spec})
-	err = n.client.Complete(ctx, ops...)
-	if kind := errs.KindOf(err); kind == errs.Busy || kind == errs.Stale {
-		if _, err := n.client.State(ctx, mark.Stream); errs.KindOf(err) == errs.NotFound {
-			return nil // the mark was repeated after the last deletion
-		}
-		return errImporting(name)
-	}
-	return err
+	return append(ops, &streams.Op{Code: streams.Delete, Stream: mark.Stream, Old: mark.Spec}), nil
 }
 
 // store creates an object with the staged specification, which Open refuses. It gives each shard

@@ -190,26 +190,23 @@ func (n *Node) Delete(ctx context.Context, name string) error {
 	if err := streams.CheckName(name); err != nil {
 		return err
 	}
-	ops, err := n.planDeletion(ctx, name)
-	if err == nil {
-		err = n.client.Complete(ctx, ops...)
-	}
+	err := n.client.DeleteAll(ctx, name, func(roster streams.State, err error) ([]*streams.Op, error) {
+		return planDeletion(name, roster, err)
+	})
 	if errs.KindOf(err) == errs.Busy {
 		return errs.New(errs.Busy, "object %q has hosts; close it on all of them first", name)
 	}
 	return err
 }
 
-// planDeletion returns the operations that delete an object. The first keeps the object from being opened.
-func (n *Node) planDeletion(ctx context.Context, name string) ([]*streams.Op, error) {
-	roster, err := n.client.State(ctx, rosterOf(name))
+// planDeletion returns the operations that delete an object. The first keeps the object from being opened. err is
+// that of reading the roster.
+func planDeletion(name string, roster streams.State, err error) ([]*streams.Op, error) {
 	switch {
 	case errs.KindOf(err) == errs.NotFound:
 		return nil, errs.New(errs.NotFound, "object %q does not exist", name)
 	case errs.KindOf(err) == errs.Lost:
 		return client.Deletions(name, MaxShards), nil
-	case err != nil:
-		return nil, err
 	}
 	s, err := decodeSpec(name, roster.Spec)
 	if err != nil {

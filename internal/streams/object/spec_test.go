@@ -95,11 +95,13 @@ func TestFirstShardIsLeftOver(t *testing.T) {
 	}
 }
 
-// A crasher ends its session at one operation, and reports success. If undo is set, the operation has no effect.
+// A crasher ends its session at one operation. If undo is set, the operation succeeds and has no effect. Otherwise it
+// takes effect, then so does next unless that is nil, and the reply is lost.
 type crasher struct {
 	session.Session
 	left *int // operations up to and including that one
 	undo bool
+	next *streams.Op
 }
 
 func (s crasher) Submit(ctx context.Context, op *streams.Op, data []byte, done func(streams.Result, error)) error {
@@ -114,6 +116,11 @@ func (s crasher) Submit(ctx context.Context, op *streams.Op, data []byte, done f
 	if _, err := client.Submit(ctx, nil, s.Session, op, data); err != nil {
 		return err
 	}
+	if s.next != nil {
+		if _, err := client.Submit(ctx, nil, s.Session, s.next, nil); err != nil {
+			return err
+		}
+	}
 	return errs.Unavailable
 }
 
@@ -127,16 +134,21 @@ func TestCrashDuringDeletion(t *testing.T) {
 	}
 	for name, deletion := range deletions {
 		for step := 1; step <= steps; step++ {
-			for _, undo := range []bool{false, step < steps} { // no program can notice the loss of its last operation
+			for _, undo := range []bool{false, true} {
+				if undo && step == steps {
+					continue // a deletion does not wait until its last operation is durable
+				}
 				ctx := t.Context()
 				left := 0
-				n := newNodeWith(t, func(s session.Session) session.Session { return crasher{s, &left, undo} })
+				n := newNodeWith(t, func(s session.Session) session.Session { return crasher{s, &left, undo, nil} })
 				ops := []*streams.Op{spec{Type: "t", Shards: shards, Importing: 1}.op("o")}
 				for i := range shards {
 					ops = append(ops, &streams.Op{Code: streams.Create, Stream: streamOf("o", i), Spec: ops[0].Spec})
 				}
-				if err := n.client.Complete(ctx, ops...); err != nil {
-					t.Fatal(err)
+				for _, op := range ops {
+					if err := n.client.Complete(ctx, op); err != nil {
+						t.Fatal(err)
+					}
 				}
 
 				left = step
@@ -150,5 +162,23 @@ func TestCrashDuringDeletion(t *testing.T) {
 				}
 			}
 		}
+	}
+}
+
+// The last reply of a deletion is lost, and another program uses the name again before the next session begins.
+func TestDeletionSparesNextObject(t *testing.T) {
+	ctx := t.Context()
+	create := spec{Type: "t", Shards: 1}.op("o")
+	left := 0
+	n := newNodeWith(t, func(s session.Session) session.Session { return crasher{s, &left, false, create} })
+	if err := n.client.Complete(ctx, create); err != nil {
+		t.Fatal(err)
+	}
+	left = 3 // the mark, the shard and the roster
+	if err := n.Delete(ctx, "o"); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := n.client.State(ctx, create.Stream); err != nil {
+		t.Errorf("the next object: %v", err)
 	}
 }
