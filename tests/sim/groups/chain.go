@@ -24,9 +24,28 @@ import (
 // them must be a prefix.
 type fileChain struct {
 	links    []chainFile
-	returned int            // links whose calls have all returned
-	synced   int            // links that a sync has covered
-	missed   map[int]string // who has failed to see a link that had returned, which only its loss excuses
+	returned int // links whose calls have all returned
+	synced   int // links that a sync has covered
+	misses   []miss
+
+	writer  ids.NodeID
+	beganAt []time.Duration // when the writer began to create each link
+}
+
+// A miss is a look that has failed to see a link that had returned.
+type miss struct {
+	link    int
+	how     string
+	by      *mount
+	revoked bool // the writer's leases had been revoked since it began the link
+}
+
+// isUndone reports whether a crash may have undone the state that the look saw.
+//
+// A revocation normally loses the writer's queue. But a crash can undo the revocation, and the writer then sends its queue
+// after all. The mount that looked has depended on the revocation, so that mount cannot have gone on (RT5).
+func (m miss) isUndone() bool {
+	return m.revoked && (m.by.dead || m.by.router.Err() != nil)
 }
 
 // A chainFile is a link of a chain, with linkSize bytes.
@@ -64,7 +83,7 @@ func (r recorder) applyQueued(
 		fail("GS44: a batch is applied in a group of format %d, which is older than its preview", f)
 	}
 	kind, body = r.Machine.Apply(f, w, sub, at, op, data)
-	if kind == errs.Stale && (r.s.tenancy.revoked || len(r.s.crashes) > 0) {
+	if kind == errs.Stale && (len(r.s.tenancy.revokedAt) > 0 || len(r.s.crashes) > 0) {
 		r.s.tenancy.lostQueues++
 	} else if kind != errs.OK {
 		fail("GS25: a queued operation fails with %v", kind)
@@ -79,7 +98,11 @@ func (y *tenancy) noteLeaseOp(r index.Reader, encoded []byte) {
 		y.sharing.onShare(r, share)
 	}
 	intend, _ := op.(namespace.Intend)
-	y.revoked = y.revoked || slices.ContainsFunc(intend.Waited, func(b namespace.Blocker) bool { return b.Overdue })
+	for _, b := range intend.Waited {
+		if b.Overdue {
+			y.revokedAt[b.Node] = y.s.now()
+		}
+	}
 }
 
 func isQueued(sub ids.Subgroup, encoded []byte) bool {
@@ -145,7 +168,7 @@ func (t *tenant) create(w *worker, dir ids.Ino, name string, typ namespace.Type)
 func (t *tenant) extendChain(w *worker) {
 	w.await(w.connected)
 	t.direct(w, ids.Namespace, namespace.Init{}.Encode(), nil)
-	c, id := &fileChain{missed: map[int]string{}}, len(t.chains)
+	c, id := &fileChain{writer: w.id}, len(t.chains)
 	t.chains = append(t.chains, c)
 	for ; t.s.phase == working; w.sleep(t.s.delay(500 * time.Millisecond)) {
 		top := pick(w.rng, "shared", fmt.Sprint("own", id), fmt.Sprint("new", id, "-", len(c.links)))
@@ -170,6 +193,7 @@ func (t *tenant) extendChain(w *worker) {
 }
 
 func (t *tenant) addLink(w *worker, c *fileChain, l chainFile) {
+	c.beganAt = append(c.beganAt[:len(c.links)], t.s.now())
 	l.ino = t.create(w, l.dir, l.name, namespace.Regular)
 	if l.ino == 0 {
 		fail("GS25: %s cannot create %+v", name(w.id), l)
@@ -238,7 +262,7 @@ func (t *tenant) observe(w *worker, c *fileChain) {
 	ino, _, _ := namespace.Lookup(r, l.dir, l.name)
 	if w.check(r.Err(), "a lookup"); ino != l.ino {
 		t.s.note(w.id, "misses %+v", l)
-		c.missed[at] = fmt.Sprintf("a %s on %s", how, name(w.id))
+		c.misses = append(c.misses, miss{link: at, how: how, by: t.m, revoked: t.revokedAt[c.writer] > c.beganAt[at]})
 	}
 }
 
@@ -251,13 +275,16 @@ func (y *tenancy) verifyChains(w *worker) {
 		w.check(err, "ReadLatest")
 	}
 	for id, c := range y.chains {
+		for _, m := range c.misses {
+			if m.link < c.synced && !m.isUndone() {
+				fail("GS24: a %s on %s has missed link %d of chain %d, which had returned", m.how, name(m.by.id), m.link, id)
+			}
+		}
 		complete := 0
 		for i, l := range c.links {
 			ino, _, _ := namespace.Lookup(states[0], l.dir, l.name)
 			a, _ := contents.Stat(states[ids.ShardOf(l.ino, dataShards)], l.ino)
 			switch w.check(nil, ""); {
-			case i < c.synced && c.missed[i] != "":
-				fail("GS24: %s has missed link %d of chain %d, which had returned", c.missed[i], i, id)
 			case ino != 0 && (complete < i || ino != l.ino):
 				fail("GS25: chain %d has link %d as inode %d, and only %d complete ones before it", id, i, ino, complete)
 			case ino != 0 && a.Size == linkSize:

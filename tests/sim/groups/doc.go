@@ -210,7 +210,8 @@
 //	     includes a read of a small file that the mount has fetched ahead.
 //	GS23 No other mount changes what a mount caches under a lease, and no lease refuses an operation
 //	     that has its intents.
-//	GS24 A lookup on any mount, and a snapshot, have each queued change that had returned, unless it is lost.
+//	GS24 A lookup on any mount, and a snapshot, have each queued change that had returned, unless it is lost, or
+//	     a crash undoes the revocation that the look has waited for.
 //	GS25 A queued operation fails only after a revocation or a crash. What remains of a mount's changes is a
 //	     prefix, which has all that it has synced.
 //	GS26 A read, a write or a snapshot follows every write that had returned on any mount. The exceptions are

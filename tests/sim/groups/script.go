@@ -182,7 +182,7 @@ func (r *scriptRun) addFile(job *losses.Job) {
 	r.synced = false
 	change := r.ledger.Begin(job, ids.RootIno)
 	if r.chain == nil {
-		chain := &fileChain{missed: map[int]string{}}
+		chain := &fileChain{writer: r.w.id}
 		r.id = len(r.t.chains)
 		r.t.chains = append(r.t.chains, chain)
 		r.top = r.t.create(r.w, ids.RootIno, fmt.Sprint("script", r.id), namespace.Directory)

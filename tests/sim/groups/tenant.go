@@ -29,8 +29,8 @@ type tenancy struct {
 	writesBack bool     // the mounts extend chains instead
 	scripts    *scripts // if set, programs that outlive their mounts extend the chains
 	chains     []*fileChain
-	revoked    bool
-	lostQueues int // batches that came too late, once for each replica
+	revokedAt  map[ids.NodeID]time.Duration // when a waiter has last found each mount overdue
+	lostQueues int                          // batches that came too late, once for each replica
 
 	hasSmall bool                     // a mount has begun to create the small files
 	small    []ids.Ino                // files in the root, which tenants overwrite and fetch ahead
@@ -75,6 +75,7 @@ func newLeaseScenario(seed uint64) *scenario {
 	s.defragments, s.loses, s.duration, s.think = false, false, 4*time.Second, 2*time.Second
 	s.tenancy = &tenancy{s: s, tenants: map[ids.NodeID]*tenant{}, floors: map[item]floor{}}
 	s.tenancy.written = map[string]hlc.Timestamp{}
+	s.tenancy.revokedAt = map[ids.NodeID]time.Duration{}
 	s.faults = append(s.faults, s.tenancy.strandHolder, s.tenancy.strandHolder)
 	return s
 }
