@@ -89,7 +89,7 @@ var programs = []mutant{
 	one("a deletion goes on in a later session", "./internal/streams/object TestCrashDuringDeletion",
 		"internal/streams/client/client.go", "case kind == errs.NotFound:", "case true:"),
 	one("a repeated deletion takes the next object", "./internal/streams/object TestDeletionSparesNextObject",
-		"internal/streams/client/client.go", "state.Created != planned.Created:", "state.Created < planned.Created:"),
+		"internal/streams/client/client.go", "state.Created != planned.Created", "state.Created < planned.Created"),
 	one("an object is opened before its creation is durable", objects, "internal/streams/object/spec.go",
 		"streamOf(name, s.Shards-1), created)", "streamOf(name, s.Shards-1), 0)"),
 

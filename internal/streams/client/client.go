@@ -1,6 +1,7 @@
 package client
 
 import (
+	"bytes"
 	"context"
 	"log/slog"
 	"sync"
@@ -164,8 +165,8 @@ type Plan func(streams.State, error) ([]*streams.Op, error)
 // DeleteAll calls plan once, and completes its operations in order. It returns the first error.
 //
 // If the session ends, a crash may have undone operations that had returned. Only a session keeps an operation from
-// surviving without its predecessors, so DeleteAll then begins again with the first. It does not if stream 0 is gone,
-// because the name may be in use again.
+// surviving without its predecessors, so DeleteAll then begins again with the first. But the name may be in use again
+// once stream 0 is gone. DeleteAll then repeats only the last operation, and none if there is another stream 0.
 func (c *Client) DeleteAll(ctx context.Context, name string, plan Plan) error {
 	var ops []*streams.Op
 	var planned streams.State
@@ -181,15 +182,21 @@ func (c *Client) DeleteAll(ctx context.Context, name string, plan Plan) error {
 			}
 		case kind == errs.NotFound: // some rows of stream 0 may be left
 			return c.completeIn(ctx, s, ops[len(ops)-1])
-		case kind == errs.OK && state.Created != planned.Created:
+		case kind == errs.OK && state.Created != planned.Created && !creates(ops[0], state):
 			return nil
 		}
 		return c.completeIn(ctx, s, ops...)
 	})
 }
 
-// Deletions returns the operations that delete the streams of a name with the shards from last down to 0. If stream 0 is
-// lost, and with it the number of shards, last must be streams.MaxShard: other groups may still have some.
+// creates reports whether op may have created a stream. The operation that marks a stream as being deleted does that,
+// if another program has just finished the deletion.
+func creates(op *streams.Op, state streams.State) bool {
+	return op.Code == streams.Create && bytes.Equal(op.Spec, state.Spec)
+}
+
+// Deletions returns the operations that delete the streams of a name with the shards from last down to 0. If stream 0
+// is lost, and with it the number of shards, last must be streams.MaxShard: other groups may still have some.
 func Deletions(name string, last int) (ops []*streams.Op) {
 	for shard := last; shard >= 0; shard-- {
 		ops = append(ops, &streams.Op{Code: streams.Delete, Stream: streams.ID{Name: name, Shard: uint16(shard)}})

@@ -44,7 +44,9 @@ func newRosterLoser(t *testing.T, crash bool) *Node {
 // newNodeWith returns a node of a new cluster, whose sessions pass through wrap.
 func newNodeWith(t *testing.T, wrap func(session.Session) session.Session) *Node {
 	c := routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 2, Groups: 1})
-	h := hub.New(hub.Config{Self: 1, Incarnation: 1, Shards: 2, Router: c.Router(1), Logger: slog.New(slog.DiscardHandler)})
+	h := hub.New(hub.Config{
+		Self: 1, Incarnation: 1, Shards: 2, Router: c.Router(1), Logger: slog.New(slog.DiscardHandler),
+	})
 	h.Attach(c.Replica(1))
 	n := New(Config{Dial: func(ctx context.Context, handler session.Handler) (session.Session, error) {
 		s, err := h.Dial(ctx, handler)
@@ -180,5 +182,26 @@ func TestDeletionSparesNextObject(t *testing.T) {
 	}
 	if _, err := n.client.State(ctx, create.Stream); err != nil {
 		t.Errorf("the next object: %v", err)
+	}
+}
+
+// Another program finishes the deletion first, so the mark creates a new roster. Then the session ends.
+func TestDeletionRemovesItsOwnMark(t *testing.T) {
+	ctx := t.Context()
+	create := spec{Type: "t", Shards: 1}.op("o")
+	left := 0
+	n := newNodeWith(t, func(s session.Session) session.Session { return crasher{s, &left, false, nil} })
+	if err := n.client.Complete(ctx, create); err != nil {
+		t.Fatal(err)
+	}
+	err := n.client.DeleteAll(ctx, "o", func(roster streams.State, err error) ([]*streams.Op, error) {
+		if err := n.Delete(ctx, "o"); err != nil {
+			return nil, err
+		}
+		left = 1
+		return planDeletion("o", roster, err)
+	})
+	if _, stateErr := n.client.State(ctx, create.Stream); err != nil || !errors.Is(stateErr, errs.NotFound) {
+		t.Errorf("the deletion gives %v, and the state of the roster %v", err, stateErr)
 	}
 }
