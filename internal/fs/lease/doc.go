@@ -89,7 +89,7 @@
 //	      and then gets no lease for a minute (namespace.LeaseBan). The holder gets more time if a
 //	      stalled group keeps it from sending its queue; see heldUp.
 //	LE5   After Settle, the namespace has every queued change under the claim that had returned on
-//	      any mount, unless that mount has died or will be fenced. If a crash undoes the revocation of that
-//	      mount's leases, the caller of Settle is fenced instead.
+//	      any mount, unless that mount has died or will be fenced. A crash can undo the revocation of that
+//	      mount's leases. A caller that has revoked them, or has since called ReadLatest, is then fenced instead.
 //	LE12  The bytes that SmallFile returns were the file's contents at some moment of the call.
 package lease

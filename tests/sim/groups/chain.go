@@ -37,15 +37,18 @@ type miss struct {
 	link    int
 	how     string
 	by      *mount
+	at      moment
 	revoked bool // the writer's leases had been revoked since it began the link
 }
 
 // isUndone reports whether a crash may have undone the state that the look saw.
 //
-// A revocation normally loses the writer's queue. But a crash can undo the revocation, and the writer then sends its queue
-// after all. The mount that looked has depended on the revocation, so that mount cannot have gone on (RT5).
+// A revocation normally loses the writer's queue. But a crash can undo the revocation, and the writer then sends its
+// queue after all. The mount that looked has depended on the revocation, so that mount cannot have synced since, and
+// cannot have gone on (RT5).
 func (m miss) isUndone() bool {
-	return m.revoked && (m.by.dead || m.by.router.Err() != nil)
+	synced := slices.ContainsFunc(m.by.syncs, func(s syncCall) bool { return s.began > m.at })
+	return m.revoked && !synced && (m.by.dead || m.by.router.Err() != nil)
 }
 
 // A chainFile is a link of a chain, with linkSize bytes.
@@ -262,7 +265,8 @@ func (t *tenant) observe(w *worker, c *fileChain) {
 	ino, _, _ := namespace.Lookup(r, l.dir, l.name)
 	if w.check(r.Err(), "a lookup"); ino != l.ino {
 		t.s.note(w.id, "misses %+v", l)
-		c.misses = append(c.misses, miss{link: at, how: how, by: t.m, revoked: t.revokedAt[c.writer] > c.beganAt[at]})
+		revoked := t.revokedAt[c.writer] > c.beganAt[at]
+		c.misses = append(c.misses, miss{link: at, how: how, by: t.m, at: t.s.clock, revoked: revoked})
 	}
 }
 
