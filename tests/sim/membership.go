@@ -53,6 +53,14 @@ func (w *world) fullyReplicated() (views.View, bool) {
 	return v, ok && len(v.Members) == len(v.Nodes)
 }
 
+// mayNeedCopyOf reports whether another machine has corrupt data, of which m may have the last good copy.
+func (w *world) mayNeedCopyOf(m *machine) bool {
+	return slices.ContainsFunc(w.present(), func(other *machine) bool {
+		other.pruneRepaired()
+		return other != m && len(other.rot) > 0
+	})
+}
+
 // pending reports whether any reconfiguration is undecided. If the requesting machine crashed, the
 // next view decides it.
 func (c *changes) pending() bool {
@@ -220,7 +228,7 @@ func (f *faults) leave() {
 			by := f.member(nil)
 			switch {
 			case !f.on || by == nil || !view.Configured(m.id):
-			case ok && len(view.Nodes) > 1 && f.rng.IntN(3) > 0:
+			case ok && len(view.Nodes) > 1 && !f.w.mayNeedCopyOf(m) && f.rng.IntN(3) > 0:
 				f.w.changes.request(by, "takes a node out that has handed over", without(m.id))
 			case f.rng.IntN(2) == 0:
 				f.w.changes.request(by, "has a node stay", leaving(m.id, false))
