@@ -18,7 +18,6 @@ import (
 	"dfs/internal/cli/devcluster"
 	"dfs/internal/leaf/ids"
 	"dfs/tests/loopdisk"
-	"dfs/tests/reboot"
 	"dfs/tests/testenv"
 )
 
@@ -404,15 +403,10 @@ func TestSurvivorLacksDisk(t *testing.T) {
 		t.Fatalf("without --force: %v: %s", err, out)
 	}
 	s.dfs(1, "node", "recover", "--lost", "2,3", "--force")
-	reboot.Machine(s.Nodes[0].Config.Data)
-	served := make(chan error, 1)
-	go func() {
-		_, err := s.Start(t.Context(), s.program, s.Nodes[:1])
-		served <- err
-	}()
+	s.restart(1) // does not wait for a node that it takes to lack a quorum
 	s.awaitVerdict("unavailable", dead)
 	s.dfs(1, "disk", "remove", dead.Path, "--force")
-	s.must(<-served)
+	s.awaitMembers(1, 1)
 	const compare = `cd "$1"; md5sum * >"$2" 2>/dev/null || :; "$0" lost | grep -v '^ ' | wc -l; cat "$2"`
 	out := s.shell(compare, s.program, s.path(1, "kept"), filepath.Join(t.TempDir(), "sums"))
 	lost, intact, _ := strings.Cut(out, "\n")

@@ -500,6 +500,7 @@ func TestKeysRotationLosesItsNodes(t *testing.T) {
 				t.Fatalf("dfs node recover: %v\n%s", err, out)
 			}
 			c.restart(3)
+			c.awaitMembers(3, 1) // restart does not wait for a node that it takes to lack a quorum
 
 			waitFor(t, "the rotation to end", func() bool {
 				k := c.keysOf(3)
